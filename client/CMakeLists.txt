@@ -3,7 +3,7 @@ terrace_library(client
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/redirection.cc
           memory/memory_registration.cc memory/delivery_check.cc memory/regions.cc memory/view_reply.cc
           memory/views.cc core/client.cc core/estimate.cc submit/client_loop.cc submit/submitter.cc
-          submit/search_parts.cc submit/transfer_items.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
+          submit/search_parts.cc submit/transfer_items.cc ops/checksum_thread.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
           ops/fetch_op.cc ops/lookup_op.cc ops/node_grants.cc ops/operations.cc ops/put_credits.cc
           ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc ops/view_op.cc routing/chunk_infos.cc
           routing/prompt_runs.cc routing/routed_chunks.cc routing/cluster_search.cc routing/join.cc

@@ -69,8 +69,8 @@ void ClientOp::quiesce(uint64_t tag) {
   operations_->links().quiesce(head.node, tag, quiesces_.back().get());
 }
 
-void ClientOp::compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take) {
-  IoThreads* const threads = operations_->io_threads();
+void ClientOp::compute(ChecksumJob job, IoThreads* threads,
+                       std::function<void(std::span<const uint32_t>)> take) {
   ChecksumDevice* const device = job.device();
   if (device == nullptr &&
       (threads == nullptr || !threads->has_room() || job.bytes() < kHandOverBytesMin)) {

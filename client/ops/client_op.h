@@ -7,6 +7,7 @@
 #include <span>
 #include <vector>
 
+#include "base/loop/io_threads.h"
 #include "base/loop/loop.h"
 #include "client/memory/checksum_job.h"
 #include "client/terrace.h"
@@ -87,10 +88,11 @@ class ClientOp {
   /// Ends the node's access to memory under this tag, then calls on_quiesced().
   void quiesce(uint64_t tag);
   /// Computes the checksums and passes them to `take`, which must not call finish(). A job runs
-  /// on its device, or on an I/O thread if it is large and one has room, or else inside this call.
-  /// The first two count as a quiesce(), because they read the engine's memory. An early end drops
-  /// their result.
-  void compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take);
+  /// on its device, or on one of `threads` if it is large and one has room, or else inside this
+  /// call. The first two count as a quiesce(), because they read the engine's memory. An early end
+  /// drops their result.
+  void compute(ChecksumJob job, IoThreads* threads,
+               std::function<void(std::span<const uint32_t>)> take);
   /// Completes the operation now. No transport may access its memory any more.
   void finish(const Status& why);
   /// Ends the operation in the next turn of the loop. For use inside the transport's callbacks.

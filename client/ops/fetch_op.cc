@@ -78,9 +78,9 @@ void ClientFetch::on_write(const IncomingWrite& write) {
   TERRACE_CHECK(parsed.ok());                     // accept_write() has parsed the same bytes
   if (parts_.verify && write.run_crcs.empty()) {  // a network card wrote the bytes
     ChecksumJob job = parts_.check->checksums_of(deliveries_, *parts_.memory);
-    compute(std::move(job), [this, frame = deliveries_](std::span<const uint32_t> sums) {
-      check_frame(frame, sums);
-    });
+    compute(
+        std::move(job), operations()->io_threads(),
+        [this, frame = deliveries_](std::span<const uint32_t> sums) { check_frame(frame, sums); });
   } else {
     check_frame(deliveries_, write.run_crcs);
   }

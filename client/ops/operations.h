@@ -11,6 +11,7 @@
 
 #include "base/loop/io_threads.h"
 #include "client/memory/views.h"
+#include "client/ops/checksum_thread.h"
 #include "client/ops/client_op.h"
 #include "client/ops/completions.h"
 #include "client/ops/node_grants.h"
@@ -32,6 +33,7 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
     Measurements* measurements;
     std::shared_ptr<SlabOpener> accelerator;  // may be null
     IoThreads* io_threads;                    // may be null
+    ChecksumThread* checksum_thread;
   };
   explicit Operations(Parts parts);
   ~Operations();
@@ -79,6 +81,7 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   // Called by operations.
   Loop* loop() { return parts_.loop; }
   IoThreads* io_threads() { return parts_.io_threads; }
+  ChecksumThread* checksum_thread() { return parts_.checksum_thread; }
   ClientCounters* counters() { return parts_.counters; }
   Completions* completions() { return parts_.completions; }
   Views* views() { return parts_.views; }

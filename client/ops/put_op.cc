@@ -69,8 +69,18 @@ Status ClientPut::on_start(uint32_t ns) {
   const std::vector<RemoteSpan>& first = parts_.items[0]->readable;
   if (!first.empty() && operations()->links().share(head.node, first[0].region))
     step_bytes_ = kHandOverBytesMax;
+  choose_threads();
   request_next();
   return ok_status();
+}
+
+void ClientPut::choose_threads() {
+  threads_ = operations()->io_threads();
+  const PeerId peer = operations()->links().session(head.node).peer();
+  if (threads_ != nullptr || uses_device_memory() || kind_of(peer) != TransportKind::tcp) return;
+  uint64_t bytes = 0;
+  for (const std::shared_ptr<Item>& item : parts_.items) bytes += item->map.bytes();
+  threads_ = operations()->checksum_thread()->for_put(bytes);
 }
 
 bool ClientPut::may_request() const {
@@ -164,11 +174,10 @@ Status ClientPut::accept_read(uint32_t index, std::span<const RemoteSpan> spans)
 
 bool ClientPut::may_hash() {
   if (ending() || hashing_.empty()) return false;
-  const IoThreads* const threads = operations()->io_threads();
   // Each put may have one job, so that the end of a job of its own always continues it.
   if (slices_.empty()) return true;
-  return parts_.memory->device() == nullptr && threads->has_room() &&
-         slices_.size() < threads->jobs_wanted();
+  return parts_.memory->device() == nullptr && threads_->has_room() &&
+         slices_.size() < threads_->jobs_wanted();
 }
 
 /// The jobs for the save ring begin in one turn, so that the node gets their checksums together.
@@ -180,7 +189,7 @@ bool ClientPut::slice() {
 
 bool ClientPut::start_slice() {
   if (!may_hash()) return false;
-  uint64_t bytes_max = operations()->io_threads() == nullptr ? kSliceBytes : step_bytes_;
+  uint64_t bytes_max = threads_ == nullptr ? kSliceBytes : step_bytes_;
   if (parts_.memory->device() != nullptr) bytes_max = kBytesInFlightMax;  // a launch takes long
   ChecksumJob job;
   std::vector<UnitRun> runs;
@@ -192,7 +201,7 @@ bool ClientPut::start_slice() {
   }
   if (runs.empty()) return false;
   Slice* const slice = &slices_.emplace_back(Slice{std::move(runs), {}});
-  compute(std::move(job), [this, slice](std::span<const uint32_t> crcs) {
+  compute(std::move(job), threads_, [this, slice](std::span<const uint32_t> crcs) {
     slice->crcs.assign(crcs.begin(), crcs.end());
     send_checksums();
   });

@@ -76,6 +76,7 @@ class ClientPut final : public ClientOp {
   void release_memory() override { parts_.memory.reset(); }
   void on_quiesced() override { finish_when_settled(); }
 
+  void choose_threads();
   void request_next();
   bool may_request() const;
   Status send_request(uint32_t index);
@@ -93,6 +94,7 @@ class ClientPut final : public ClientOp {
   /// Of a job of an I/O thread, and of a message with checksums. The node reads one step while the
   /// next is hashed.
   uint64_t step_bytes_ = kMiB;
+  IoThreads* threads_ = nullptr;  // compute the checksums; null: the loop does
   uint32_t ns_ = 0;
   uint32_t next_ = 0;             // first item not yet requested
   uint32_t in_flight_ = 0;        // number of items requested and not settled; each holds a credit

@@ -103,11 +103,13 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
   if (!transport_options.ok()) return started->set_value(transport_options.status());
   transport_options->use(io_threads->get());
   transport_options->rdma.metrics = &tables_.counters.rdma;
+  ChecksumThread checksum_thread(tables_.config.io_threads == 0);
   {
     std::shared_ptr<SlabOpener> slabs = tables_.config.accelerator;
     if (slabs == nullptr) slabs = tables_.config.device;
     Operations operations({loop_, &tables_.completions, &tables_.namespaces, &tables_.counters,
-                           &tables_.views, &tables_.measurements, slabs, io_threads->get()});
+                           &tables_.views, &tables_.measurements, slabs, io_threads->get(),
+                           &checksum_thread});
     ClientTransports transports(loop_, &operations, tables_.config.data_path, *transport_options);
     operations.bind(&transports);
     uint64_t client_number = 0;

@@ -9,6 +9,8 @@
 #include <fstream>
 #include <thread>
 
+#include "base/system/cpu.h"
+#include "client/ops/checksum_thread.h"
 #include "tests/e2e/harness.h"
 
 namespace terrace::e2e {
@@ -99,6 +101,51 @@ TEST_P(WithIoThreads, a_cancelled_put_is_whole_or_absent) {
   }
   node.signal(SIGTERM);
   EXPECT_EQ(node.wait(), 0);
+}
+
+/// A client that has no I/O threads, as on a host with few CPUs.
+class WithChecksumThread : public ::testing::Test {
+ protected:
+  static constexpr uint64_t kLongPut = 2 * ChecksumThread::kPutBytesMin + 1;
+  WithChecksumThread() { cpus.resize(std::min<size_t>(cpus.size(), 2)); }
+  ClientConfig config(uint32_t io_threads) const {
+    ClientConfig config = TestClient::config(node.endpoint());
+    config.data_path = DataPath::tcp;
+    config.io_threads = io_threads;
+    config.cpus = format_cpu_list(cpus);
+    return config;
+  }
+  std::vector<uint32_t> cpus = cpus_of_this_thread();
+  NodeProcess node{{"--dram-bytes", "512MiB"}};
+};
+
+TEST_F(WithChecksumThread, it_starts_for_the_first_long_put) {
+  TestClient client(config(0), 64u << 20);
+  ASSERT_EQ(put_surely(&client, "short", kObject), StatusCode::kOk);
+  EXPECT_EQ(io_time(::getpid()), Nanos(0));
+  ASSERT_EQ(put_surely(&client, "long", kLongPut), StatusCode::kOk);
+  EXPECT_EQ(io_time(::getpid()) > Nanos(0), count_cpus(cpus) > 1);
+  EXPECT_EQ(client.fetch("long", kLongPut), StatusCode::kOk);
+}
+
+TEST_F(WithChecksumThread, a_client_that_asks_for_one_thread_gets_none) {
+  TestClient client(config(1), 64u << 20);
+  ASSERT_EQ(put_surely(&client, "long", kLongPut), StatusCode::kOk);
+  EXPECT_EQ(io_time(::getpid()), Nanos(0));
+}
+
+TEST_F(WithChecksumThread, a_cancelled_put_is_whole_or_absent) {
+  TestClient client(config(0), 64u << 20);
+  for (int i = 0; i < 12; ++i) {
+    const std::string name = "put-" + std::to_string(i);
+    const auto op = client.start_put(name, kLongPut, Durability::memory, 0);
+    ASSERT_TRUE(op.ok()) << op.status().to_string();
+    std::this_thread::sleep_for(microseconds(300 * i));
+    client.sdk().cancel(*op);
+    ASSERT_TRUE(client.sdk().wait(*op, std::chrono::seconds(10)).ok());
+    const StatusCode code = client.fetch(name, kLongPut);
+    EXPECT_TRUE(code == StatusCode::kOk || code == StatusCode::kNotFound) << name_of(code);
+  }
 }
 
 /// Changes the first byte of `pattern` in the file.
