@@ -3,9 +3,10 @@
 One of eight ranks of a 70B model loads a prompt of 8,192 tokens from a node's DRAM, with the calls
 of the vLLM connector. The client and the node have eight I/O threads each. The GPU is the stand-in
 driver, whose copies cost nothing. The limit is extrapolated: it is the loaded bytes over the CPU
-time of the client's busiest thread. The client verifies every byte.
+time of the client's busiest thread. The client verifies every byte. The node and the client each
+get half of the CPUs, because on one core they would interrupt each other as on no two hosts.
 
-The floor is a plain socket whose receiver only copies the same bytes into a ring of the same size.
+The floor is eight plain sockets, whose threads only copy the same bytes into a ring of 256 MiB.
 Needs `tools/build release terraced terrace_shared cuda_stand_in`, and the command `openssl`."""
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 ROOT = pathlib.Path(__file__).parents[2]
 BUILD = "build/release"
@@ -35,8 +37,11 @@ PROMPT_BYTES = BLOCKS * LAYERS * PLANE_BYTES  # 320 MiB
 KEY_BYTES = 32
 LOADS_PER_ROUND = 8
 RING_BYTES = 256 << 20  # the client's default
-PIECE_BYTES = 256 << 10  # of one call of the floor
+PIECE_BYTES = 1 << 20  # of one call of the floor
 RATIO_MIN = 2.0  # over release 0.4.0
+CPUS = sorted(os.sched_getaffinity(0))
+NODE_CPUS = CPUS[: max(1, len(CPUS) // 2)]
+CLIENT_CPUS = CPUS[len(CPUS) // 2 :]
 
 
 def touched_memory(size: int) -> mmap.mmap:
@@ -156,7 +161,9 @@ def rank_of(checkout: pathlib.Path, certificate: str) -> Iterator[Rank]:
         "LD_LIBRARY_PATH": str(ROOT / BUILD / "stand-in"),
         "TERRACE_STAND_IN": "skip_work=1,lag_ms=0",
     }
+    os.sched_setaffinity(0, NODE_CPUS)  # a new process inherits them
     with running(command, {}) as node:
+        os.sched_setaffinity(0, CLIENT_CPUS)
         assert node.stdout
         ready = node.stdout.readline()
         if not ready:
@@ -177,28 +184,42 @@ def make_certificate(folder: str) -> str:
     return path
 
 
-def floor_round(source: memoryview, ring: memoryview) -> dict[str, float]:
+def stream_seconds(source: memoryview, ring: memoryview) -> float:
+    """Moves `source` as often as a round does. Returns the receiver's CPU time."""
     with socket.create_server(("127.0.0.1", 0)) as door:
         sender = socket.create_connection(door.getsockname())
         receiver = door.accept()[0]
 
     def send() -> None:
+        os.sched_setaffinity(0, NODE_CPUS)  # of this thread
         for _ in range(LOADS_PER_ROUND):
             sender.sendall(source)
+        sender.shutdown(socket.SHUT_WR)  # the last bytes may stay below the low-water mark
 
-    total = LOADS_PER_ROUND * len(source)
     with sender, receiver:
         receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, PIECE_BYTES)
         thread = threading.Thread(target=send)
         thread.start()
         begin = time.thread_time()
-        for at in range(0, total, PIECE_BYTES):
+        for at in range(0, LOADS_PER_ROUND * len(source), PIECE_BYTES):
             receiver.recv_into(ring[at % len(ring) :], PIECE_BYTES, socket.MSG_WAITALL)
-        seconds_per_gb = (time.thread_time() - begin) / (total / 1e9)
+        seconds = time.thread_time() - begin
         thread.join()
+    return seconds
+
+
+def shares_of(memory: memoryview) -> list[memoryview]:
+    share = len(memory) // IO_THREADS
+    return [memory[at : at + share] for at in range(0, len(memory), share)]
+
+
+def floor_round(source: memoryview, ring: memoryview) -> dict[str, float]:
+    with ThreadPoolExecutor(IO_THREADS) as threads:
+        seconds = list(threads.map(stream_seconds, shares_of(source), shares_of(ring)))
+    gigabytes = LOADS_PER_ROUND * len(source) / 1e9
     return {
-        "extrapolated Gb/s": 8 * IO_THREADS / seconds_per_gb,
-        "I/O threads, ms/GB": 1e3 * seconds_per_gb,
+        "extrapolated Gb/s": 8 * gigabytes / max(seconds),
+        "I/O threads, ms/GB": 1e3 * sum(seconds) / gigabytes,
     }
 
 
