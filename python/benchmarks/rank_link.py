@@ -65,7 +65,7 @@ def thread_seconds(process: int) -> dict[str, float]:
 
 def serve_rounds(endpoint: str, authority: str) -> None:
     """Runs in a process with one checkout's package. Loads a round for each line of input."""
-    import terrace  # noqa: PLC0415
+    import terrace
 
     memory = touched_memory(PROMPT_BYTES)
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
@@ -250,7 +250,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def main() -> int:
     # It would make a rank of the baseline use this checkout's package.
-    import bench_report  # noqa: PLC0415
+    import bench_report
 
     def measure(options: argparse.Namespace) -> bench_report.Report:
         report = bench_report.Report()
