@@ -92,7 +92,7 @@ struct ClientConfig {
   /// Threads that move and check bytes for the client's data thread, at most 64. 1: the
   /// data thread itself. 0: 1 with fewer than eight CPUs, else a sixteenth of them, from 2 to 8.
   /// Over TCP a thread needs a data connection. Where 0 gives 1, a second thread still
-  /// takes a part of long fetches over shared memory.
+  /// takes a part of long fetches over shared memory, and another the checksums of long TCP puts.
   uint32_t io_threads = 0;
   /// The device whose memory holds the engine's KV cache, from open_device(). If null,
   /// load_blocks() and save_blocks() are refused. It also serves device_view() if `accelerator` is
