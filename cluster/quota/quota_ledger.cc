@@ -15,9 +15,9 @@ constexpr double kQuotaDelayBeats = 3;
 constexpr uint64_t kCountedQuotaMax = uint64_t{1} << 62;
 constexpr double kWeightUnits = 1 << 20;  // of a weight of 1
 
-constexpr uint64_t TenantSums::*kTenantSumFields[] = {&TenantSums::bytes,   &TenantSums::evictable,
-                                                      &TenantSums::cut,     &TenantSums::written,
-                                                      &TenantSums::writers, &TenantSums::nodes};
+constexpr uint64_t TenantSums::*kTenantSumFields[] = {
+    &TenantSums::bytes,   &TenantSums::evictable, &TenantSums::cut,  &TenantSums::written,
+    &TenantSums::writers, &TenantSums::nodes,     &TenantSums::fresh};
 
 /// 0 if `bytes` is within the limit.
 uint64_t bytes_above(uint64_t bytes, uint64_t limit) {
@@ -31,34 +31,39 @@ uint64_t proportion_of(uint64_t bytes, uint64_t part, uint64_t whole) {
   return static_cast<uint64_t>((product + whole - 1) / whole);
 }
 
-/// Each node evicts the same fraction of its bytes. The cuts of the other nodes count as done,
-/// although their reports do not show them yet. Otherwise the excess would be evicted twice.
-uint64_t quota_cut(uint64_t quota, const TenantSums& sums, const TenantUse& own) {
-  const uint64_t evictable = bytes_above(own.bytes, own.pinned_bytes);
+/// Each node evicts the same fraction of its older bytes, and of its fresh ones only if those do
+/// not suffice. The cuts of the other nodes count as done, although their reports do not show them
+/// yet. Otherwise the excess would be evicted twice.
+uint64_t quota_cut(uint64_t quota, const TenantSums& sums, const TenantSums& own) {
   const uint64_t excess = bytes_above(sums.bytes, quota);
-  const uint64_t proportional = proportion_of(excess, evictable, sums.evictable);
+  const uint64_t older = sums.evictable - sums.fresh;
+  const uint64_t of_older =
+      proportion_of(std::min(excess, older), own.evictable - own.fresh, older);
+  const uint64_t of_fresh = proportion_of(bytes_above(excess, older), own.fresh, sums.fresh);
   const uint64_t unassigned = bytes_above(excess, sums.cut);
-  return std::min({proportional, unassigned, evictable});
+  return std::min({of_older + of_fresh, unassigned, own.evictable});
 }
 
 /// The writers share the part of `free_bytes` that they will need at their present rate. The rest
-/// is open to each node, because nobody knows where the next long prompt arrives.
+/// is open to each node, because nobody knows where the next long prompt arrives. That rest counts
+/// several times, so a prompt of any size within the quota fits while the tenant writes little.
 uint64_t quota_room(uint64_t free_bytes, const TenantSums& sums, bool writes) {
   const double expected = kQuotaDelayBeats * static_cast<double>(sums.written);
   const auto needed = static_cast<uint64_t>(std::min(expected, static_cast<double>(free_bytes)));
   const uint64_t open = bytes_above(free_bytes, needed);
   const uint64_t writers = sums.writers + (writes ? 0 : 1);
-  return open + needed / writers;
+  const uint64_t scaled = std::min(open, kCountedQuotaMax / kQuotaHeadroomDivisor);
+  return scaled * kQuotaHeadroomDivisor + needed / writers;
 }
 }  // namespace
 
-QuotaGrant grant_quota(uint64_t quota, const TenantSums& sums, const TenantUse& own, bool writes) {
+QuotaGrant grant_quota(uint64_t quota, const TenantSums& sums, const TenantSums& own) {
   const uint64_t counted = std::min(quota, kCountedQuotaMax);
   const uint64_t cut = quota_cut(counted, sums, own);
   const uint64_t kept = own.bytes - cut;
   const uint64_t ceiling = counted + counted / kQuotaHeadroomDivisor;
   const uint64_t kept_by_all = sums.bytes - sums.cut - cut;
-  const uint64_t room = quota_room(bytes_above(ceiling, kept_by_all), sums, writes);
+  const uint64_t room = quota_room(bytes_above(ceiling, kept_by_all), sums, own.writers > 0);
   return {quota, kept, std::min(kept + room, quota)};
 }
 
@@ -80,6 +85,7 @@ QuotaLedger::Node QuotaLedger::node_of(const Report& report, const Node& before,
     if (earlier == before.parts.end()) continue;
     const uint64_t written = bytes_above(use.added_bytes, earlier->second.added_bytes);
     part.sums.written = std::min(written, kReportedBytesMax);
+    part.sums.fresh = std::min(part.sums.written, part.sums.evictable);
     part.sums.writers = written > 0 ? 1 : 0;
   }
   return node;
@@ -134,7 +140,7 @@ QuotaAnswer QuotaLedger::report(const std::string& node, const Report& report,
     TenantSums& own = entry.parts.at(tenant).sums;
     TenantSums all = reported;
     all.bytes += reserved_for_earlier_nodes(quota);
-    const QuotaGrant grant = grant_quota(quota, all, use, own.writers > 0);
+    const QuotaGrant grant = grant_quota(quota, all, own);
     own.cut = use.bytes - grant.kept_bytes;
     reported.cut += own.cut;
     answer.grants[tenant] = grant;

@@ -20,6 +20,7 @@ namespace terrace {
 struct TenantSums {
   uint64_t bytes = 0;      // as reported
   uint64_t evictable = 0;  // the part that is not pinned
+  uint64_t fresh = 0;      // the part of `evictable` that is in `written`
   uint64_t cut = 0;        // the part that the nodes were told to evict
   uint64_t written = 0;    // between the last two heartbeats of each node
   uint64_t writers = 0;    // nodes with a part in `written`
@@ -27,8 +28,8 @@ struct TenantSums {
 };
 
 /// The grant for a node that has just reported `own`, which `sums` includes with no cut. `quota`:
-/// above 0. `writes`: the node is among the writers.
-QuotaGrant grant_quota(uint64_t quota, const TenantSums& sums, const TenantUse& own, bool writes);
+/// above 0.
+QuotaGrant grant_quota(uint64_t quota, const TenantSums& sums, const TenantSums& own);
 
 class QuotaLedger {
  public:

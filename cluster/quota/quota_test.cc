@@ -225,6 +225,17 @@ TEST_P(QuotaTest, the_quota_follows_a_tenant_to_a_node_that_joins) {
   EXPECT_LE(fleet_.highest, kQuota + kQuota / 8);
 }
 
+TEST_P(QuotaTest, a_full_tenant_keeps_a_long_prompt_on_another_node) {
+  fill_one_node(kQuota);
+  fleet_.run(seconds(5));
+  constexpr uint64_t kPrompt = kQuota / 2;
+  fleet_.nodes[1].bytes_per_s = kPrompt * kStepsPerSecond;
+  fleet_.run(kStep);
+  fleet_.nodes[1].bytes_per_s = 0;
+  expect_to_settle_at(kQuota);
+  EXPECT_EQ(fleet_.nodes[1].use.bytes, kPrompt);
+}
+
 TEST_P(QuotaTest, a_lower_quota_evicts_the_excess_once_and_spreads_it_over_the_nodes) {
   spread(kQuota * 3 / 4);
   fleet_.run(seconds(3));
@@ -350,7 +361,7 @@ TEST(QuotaLedgerTest, it_shows_the_sums_of_the_nodes_that_count) {
 
 TEST(QuotaLedgerTest, the_largest_quota_does_not_overflow) {
   const TenantSums sums{.bytes = kReportedBytesMax, .evictable = kReportedBytesMax};
-  const QuotaGrant grant = grant_quota(UINT64_MAX, sums, {kReportedBytesMax}, false);
+  const QuotaGrant grant = grant_quota(UINT64_MAX, sums, sums);
   EXPECT_EQ(grant.kept_bytes, kReportedBytesMax);
   EXPECT_GT(grant.bytes_max, 2 * kReportedBytesMax);
 }

@@ -100,7 +100,9 @@ Status NamespaceQuota::refusal(NamespaceId ns, uint64_t bytes, const Limit& limi
                        : "quota of namespace " + std::to_string(static_cast<uint32_t>(ns))) +
       ": the object takes " + std::to_string(bytes) + " bytes, " + option + "=" +
       std::to_string(limit.max);
-  if (bytes > limit.max) return error(StatusCode::kResourceExhausted, what + ": raise it");
+  const char* const command = limit.is_own ? " with `terrace cluster tenant set --bytes-max`" : "";
+  if (bytes > limit.max)
+    return error(StatusCode::kResourceExhausted, what + ": raise it" + command);
   return error(StatusCode::kResourceExhausted,
                what + "; " + std::to_string(limit.usage.pinned_bytes) + " bytes of the " + whose +
                    " are pinned and " +
