@@ -10,12 +10,14 @@ namespace {
 
 using Kind = LinkFault::Kind;
 
-constexpr size_t kFaultsOfHostMin = 3;
+constexpr size_t kHostFaultsPerNodeFault = 3;
 constexpr size_t kEndsNamedMax = 3;
 
+/// A few bad nodes give each of a few hosts as many faults as each of those nodes has.
 bool host_is_common_end(size_t host_faults, size_t node_faults, size_t node_count) {
   if (host_faults < node_faults) return false;
-  return host_faults >= kFaultsOfHostMin || (host_faults > 1 && 2 * host_faults >= node_count);
+  const bool reaches_half = host_faults > 1 && 2 * host_faults >= node_count;
+  return reaches_half || host_faults >= kHostFaultsPerNodeFault * node_faults;
 }
 
 /// "host a", or "4 hosts (a, b, c, ...)".

@@ -35,8 +35,9 @@ struct CommonEnd {
   std::string detail{};  // of the first fault
 };
 
-/// Charges each fault to the end that has more faults of its kind. A host needs three of them, or
-/// two that reach half of the cluster's `node_count`. Equal faults count once.
+/// Charges each fault to the end that has more faults of its kind. A host needs three times as many
+/// as the node, or at least two that reach half of the cluster's `node_count`. Equal faults count
+/// once.
 std::vector<CommonEnd> find_common_ends(std::span<const LinkFault> faults, size_t node_count);
 
 /// One sentence that begins with the common end, and says what to check. It is not escaped.

@@ -41,6 +41,16 @@ TEST(LinkFaultsTest, two_slow_nodes_of_many_do_not_blame_the_only_host) {
   EXPECT_EQ(find_common_ends(faults, 4).size(), 1u);
 }
 
+TEST(LinkFaultsTest, a_slow_rack_does_not_blame_the_few_hosts_that_use_it) {
+  std::vector<LinkFault> faults;
+  for (size_t host = 0; host < 2; ++host) {
+    for (size_t node = 0; node < 4; ++node) faults.push_back(fault_between(host, node));
+  }
+  const std::vector<CommonEnd> ends = find_common_ends(faults, 32);
+  ASSERT_EQ(ends.size(), 4u);
+  for (const CommonEnd& end : ends) EXPECT_EQ(end.hosts.size(), 2u);
+}
+
 TEST(LinkFaultsTest, faults_of_different_kinds_do_not_add_up) {
   const std::vector<LinkFault> faults = {fault_between(0, 1),
                                          fault_between(0, 2, LinkFault::Kind::late_saves)};
