@@ -121,6 +121,9 @@ struct ClientConfig {
   uint32_t copy_processors = 16;
   /// Over RDMA, place the rings in the GPU's memory if its self-test passes.
   bool gpu_direct = true;
+  /// Over TCP, a session opens its data connections with its first fetch or put. False: with the
+  /// session, so that open() fails if they do not work.
+  bool data_connections_on_demand = true;
   Status validate() const;
 };
 

@@ -174,7 +174,8 @@ StatusOr<PeerId> NodeSession::connect_tcp() {
   const auto left = static_cast<int64_t>(offer_.data_addresses.size() - address_);
   // After data connections have failed, the node is not up until they work. Otherwise its lookups
   // would promise hits that cannot be loaded.
-  lacks_data_connections_ = offer_.takes_data_on_demand && !data_opened_.failed;
+  lacks_data_connections_ =
+      config_.data_connections_on_demand && offer_.takes_data_on_demand && !data_opened_.failed;
   return parts_.transports->tcp.connect(
       offer_.data_addresses.at(address_), offer_.secret, config_.data_connections + 1,
       now + (connect_by_ - now) / left, &connected_op_, offer_.tls,

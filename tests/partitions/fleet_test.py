@@ -7,6 +7,7 @@ Usage: fleet_test.py DIRECTORY_OF_PROGRAMS"""
 
 import itertools
 import pathlib
+import resource
 import sys
 import tempfile
 import time
@@ -236,6 +237,19 @@ class Status(FleetCase):
         for problem in said["problems"]:
             self.assertRegex(problem, f"^host ({self.lab.address('bad')}|bad) has ")
         self.await_well()
+
+    def test_a_node_that_can_open_no_data_connections_is_not_ready(self):
+        self.start_fleet(1)
+        said = self.lab.terrace("node", "ready", "--wait", "1m")
+        self.assertTrue(said["ok"], said)
+        time.sleep(1)  # the node closes the connections of that command
+        process = self.lab.servers["node-0"].pid
+        used = {int(each.name) for each in pathlib.Path(f"/proc/{process}/fd").iterdir()}
+        free = (number for number in itertools.count() if number not in used)
+        # That suffices for the connections of gRPC and of messages.
+        limit = next(itertools.islice(free, 3, None))
+        resource.prlimit(process, resource.RLIMIT_NOFILE, (limit, limit))
+        self.assertFalse(self.lab.terrace("node", "ready")["ok"])
 
     def test_a_node_is_ready_although_another_one_is_not(self):
         self.start_fleet(2)

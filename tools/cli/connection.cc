@@ -133,8 +133,9 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   return config;
 }
 
-StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient) {
-  TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(globals));
+namespace {
+StatusOr<std::unique_ptr<Client>> open_client(const Globals& globals, ClientConfig config,
+                                              bool patient) {
   // A command prefers a right answer to a quick one, and its lookups move nothing between nodes.
   config.node_patience = std::min(milliseconds(globals.timeout_ms), kCommandPatience);
   config.copy_buffer_bytes = 0;
@@ -144,13 +145,21 @@ StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient) 
   if (!client.ok()) return as_wrong_usage(client.status());
   return client;
 }
+}  // namespace
+
+StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient) {
+  TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(globals));
+  return open_client(globals, std::move(config), patient);
+}
 
 Status try_data_session(const Globals& globals, const std::string& node) {
   Globals one = globals;
   one.node = node;
   one.scope = Scope::named;
   if (one.data_path == DataPath::automatic) one.data_path = DataPath::tcp;
-  return connect(one).status();
+  TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(one));
+  config.data_connections_on_demand = false;
+  return open_client(one, std::move(config), false).status();
 }
 
 std::vector<std::string> nodes_without_session(const Client& client) {
