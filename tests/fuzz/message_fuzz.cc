@@ -21,6 +21,7 @@
 #include "proto/message_kind.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
+#include "proto/run_chunks.h"
 
 namespace terrace {
 namespace {
@@ -70,7 +71,18 @@ void try_fingerprint(std::string_view bytes) {
   (void)sections_of(fingerprint->geometry, fingerprint->geometry.tokens_per_chunk);
 }
 
+void try_run_chunks(std::string_view bytes) {
+  proto::ChunksBehindRuns chunks;
+  if (!chunks.ParseFromArray(bytes.data(), static_cast<int>(bytes.size()))) return;
+  chunks.mutable_fingerprint()->resize(sizeof(ChunkKey));  // so that most inputs get further
+  for (const size_t run : {0u, 1u, kKeysPerRequestMax}) {
+    const auto keys = keys_of_run(chunks, run);
+    TERRACE_CHECK(!keys.ok() || keys->size() <= kKeysPerRequestMax);
+  }
+}
+
 void try_requests(std::string_view bytes) {
+  try_run_chunks(bytes);
   const auto size = static_cast<int>(bytes.size());
   proto::FetchRequest fetch;
   if (fetch.ParseFromArray(bytes.data(), size)) {
