@@ -103,8 +103,9 @@ void NodeTenants::report(proto::HeartbeatRequest* heartbeat) const {
   std::erase_if(
       known, [](const std::string& tenant) { return tenant.size() > TenantRules::kNameBytesMax; });
   std::vector<std::string> tenants(known.begin(), known.end());
-  std::ranges::stable_partition(
-      tenants, [this](const std::string& tenant) { return has_cluster_quota(*applied_, tenant); });
+  std::stable_partition(tenants.begin(), tenants.end(), [this](const std::string& tenant) {
+    return has_cluster_quota(*applied_, tenant);
+  });
   tenants.resize(std::min(tenants.size(), kReportedTenantsMax));
 
   heartbeat->set_reports_tenants(true);

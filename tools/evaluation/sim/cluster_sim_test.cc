@@ -86,8 +86,11 @@ TEST(ClusterSimTest, a_thousand_nodes_need_no_more_messages_than_a_few) {
   EXPECT_GE(counts.hit_tokens, counts.held_tokens * 995 / 1000);
   EXPECT_LE(counts.asked_max, 16u);
   EXPECT_LE(counts.asked + counts.hint_messages, 16 * counts.requests);
-  // Each client needs the keepers of hints, its own node, and the nine other homes.
-  EXPECT_LE(counts.sessions_opened, 10 * (kHintKeepers + 10));
+  EXPECT_EQ(counts.connections, 10 * kSessionsKept);
+
+  // A client on a node's host needs the keepers of hints, its own node, and the nine other homes.
+  const ClusterSimOptions on_hosts{.nodes = 1000, .clients = 10, .engines = SimEngines::in_turn};
+  EXPECT_LE(simulate_cluster(trace, on_hosts, {}).counts.sessions_opened, 10 * (kHintKeepers + 10));
 }
 
 TEST(ClusterSimTest, the_targets_hold_on_the_conversation_trace) {
