@@ -370,6 +370,8 @@ TEST_P(TcpOnDemandTest, wrong_and_replayed_hellos_close_only_their_own_connectio
 
 TEST_P(TcpOnDemandTest, a_client_without_descriptors_closes_its_peer_and_says_why) {
   start();
+  // The sanitizer opens a pipe when it checks a type for the first time.
+  (void)errno_status(EMFILE, "any");
   rlimit before{};
   ASSERT_EQ(::getrlimit(RLIMIT_NOFILE, &before), 0);
   const rlimit none{.rlim_cur = 0, .rlim_max = before.rlim_max};
