@@ -73,7 +73,7 @@ bool PromptSearch::is_named_at_anchor(NodeId node) const {
 bool PromptSearch::is_final(const NodeAnswer& answer) const {
   const Candidate& node = nodes_[answer.node];
   if (!node.takes_puts || answer.link != LinkHealth::good) return false;
-  if (!found_conversation() || !answer.held[depth_ - 1]) return false;
+  if (!found_conversation() || !answer.held[depth_ - 1] || scattered(answer)) return false;
   const std::optional<EarlierTurn>& earlier = options_.earlier;
   if (!earlier || node.id != earlier->home) {
     return is_named_at_anchor(node.id) && prefix() == depth_ && hinted_nodes().empty();

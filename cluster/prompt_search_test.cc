@@ -168,6 +168,18 @@ TEST(PromptSearchTest, no_answer_is_final_if_the_conversation_may_be_elsewhere) 
   }
 }
 
+TEST(PromptSearchTest, no_answer_is_final_for_keys_that_a_released_client_has_spread) {
+  TestCluster cluster(4);
+  const PromptKeys keys = prompt_of({}, 1, 60);
+  uint32_t owner = 0;
+  for (size_t i = 0; i < keys.size(); ++i) {
+    owner = rank_nodes(cluster.members, keys[i], 1, [](const Candidate&) { return true; })[0];
+    cluster.nodes[owner].store(keys, i, i + 1);
+  }
+  const EarlierTurn earlier{cluster.members[owner].id, static_cast<uint32_t>(keys.size())};
+  EXPECT_TRUE(cluster.search(keys, {.earlier = earlier}).found_all());
+}
+
 TEST(PromptSearchTest, the_answer_of_a_holder_that_a_hint_names_is_final) {
   TestCluster cluster(1000);
   for (uint32_t talk = 1; talk < 100; ++talk) {

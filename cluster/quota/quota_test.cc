@@ -241,7 +241,7 @@ TEST_P(QuotaTest, a_lower_quota_evicts_the_excess_once_and_spreads_it_over_the_n
   fleet_.run(seconds(3));
   EXPECT_EQ(fleet_.evicted, 0U);
   const std::vector<QuotaNode> before = fleet_.nodes;
-  const double kept = kQuota / 2 / static_cast<double>(fleet_.sum());
+  const double kept = 0.5 * kQuota / static_cast<double>(fleet_.sum());
   fleet_.set_quota(kQuota / 2);
   expect_to_settle_at(kQuota / 2);
   // A node pays twice if its second heartbeat precedes the first one of another node.
