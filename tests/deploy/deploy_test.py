@@ -333,9 +333,10 @@ class Compose(unittest.TestCase):
                     "terraced", flags, variables, {"/etc/terrace": {"node.toml": config}})))
             wait_for_members(endpoints[0], dict.fromkeys(nodes, "up"))
             run(PROGRAMS / "terrace", "--node", endpoints[0], "node", "status")
+        engines = []  # the user adds them
         scraped = yaml.safe_load((folder / "prometheus.yml").read_text())["scrape_configs"]
         self.assertEqual([job["static_configs"][0]["targets"] for job in scraped],
-                         [[f"{name}:7412" for name in nodes], ["controller:7414"]])
+                         [[f"{name}:7412" for name in nodes], ["controller:7414"], engines])
         for service in services.values():
             for volume in service.get("volumes", []):
                 source = volume.split(":")[0]

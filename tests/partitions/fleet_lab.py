@@ -59,9 +59,9 @@ class FleetLab:
         self._start_server(ADMIN, "terrace-controller")
         for host in self.nodes:
             self.start_node(host, *node_options)
-        endpoints = ",".join(map(self.address, self.nodes))
-        said = self._terrace_on(endpoints, "node", "ready", "--wait", "1m")
-        assert said["ok"], said
+        for host in self.nodes:
+            said = self.terrace("node", "ready", "--wait", "1m", node=host)
+            assert said["ok"], said
         until(lambda: not self.problems(), "all nodes have joined", details=self.problems)
 
     def start_node(self, host: str, *options: str) -> None:
@@ -77,10 +77,8 @@ class FleetLab:
         assert "ready" in server.stdout.readline(), (self.folder / f"{host}.log").read_text()
 
     def terrace(self, *arguments: str, node: str = "") -> dict[str, Any]:
-        return self._terrace_on(self.address(node or self.nodes[0]), *arguments)
-
-    def _terrace_on(self, endpoints: str, *arguments: str) -> dict[str, Any]:
-        command = self.programs / "terrace", "--node", endpoints, "--json", *arguments
+        endpoint = self.address(node or self.nodes[0])
+        command = self.programs / "terrace", "--node", endpoint, "--json", *arguments
         with self.network.on(ADMIN):
             done = subprocess.run(command, capture_output=True, check=False)
         said = json.loads(done.stdout)
