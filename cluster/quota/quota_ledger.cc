@@ -45,8 +45,9 @@ uint64_t quota_cut(uint64_t quota, const TenantSums& sums, const TenantSums& own
 }
 
 /// The writers share the part of `free_bytes` that they will need at their present rate. The rest
-/// is open to each node, because nobody knows where the next long prompt arrives. That rest counts
-/// several times, so a prompt of any size within the quota fits while the tenant writes little.
+/// is open to each node, because the controller cannot tell where the next long prompt arrives.
+/// That rest counts several times, so any prompt within the quota fits while the tenant writes
+/// little.
 uint64_t quota_room(uint64_t free_bytes, const TenantSums& sums, bool writes) {
   const double expected = kQuotaDelayBeats * static_cast<double>(sums.written);
   const auto needed = static_cast<uint64_t>(std::min(expected, static_cast<double>(free_bytes)));
