@@ -2,8 +2,9 @@
 
     build/adapters/bin/python python/benchmarks/semantic_prose.py
 
-Each stream has 900 questions of ten intents of Banking77. The cache has its default options. The
-rounds take turns with the two frameworks. All runs go to standard error."""
+Each stream has 900 questions of ten intents of Banking77. The cache has its default options, and
+then same_answer=same_meaning. The rounds take turns with the two frameworks. All runs go to
+standard error."""
 
 import statistics
 import sys
@@ -13,7 +14,7 @@ import numpy as np
 import prose_streams as prose
 import semantic_data as data
 import semantic_peers as peers
-from terrace.semantic import OnnxEmbedding, guards
+from terrace.semantic import OnnxEmbedding, guards, same_meaning
 
 RATE, EACH, USERS = 0.02, 90, 20
 FRAMEWORKS = (prose.through_langchain, prose.through_litellm)
@@ -49,12 +50,13 @@ def one_round(endpoint, seed):
         return score.hits
 
     fixed = run("fixed", "fixed")
-    for kind in list(prose.KINDS)[1:]:
-        run(kind, kind, fixed)
-    run("reworded, without pauses", "reworded", fixed, paced=False)
     best = best_fixed_hits(prose.stream_of("fixed", seed, EACH))
-    for kind in ("fixed", "reworded"):
-        run(f"{USERS} scopes, {kind}", kind, best, users=USERS)
+    run(f"{USERS} scopes, fixed", "fixed", best, users=USERS)
+    for suffix, same_answer in (("", None), (", same_meaning", same_meaning)):
+        for kind in list(prose.KINDS)[1:]:
+            run(kind + suffix, kind, fixed, same_answer=same_answer)
+        name = f"{USERS} scopes, reworded{suffix}"
+        run(name, "reworded", best, users=USERS, same_answer=same_answer)
     return runs
 
 
@@ -73,7 +75,8 @@ def measure(options):
         report.figures[f"{name}: % hits"] = 100 * statistics.median(hits)
         report.at_most(f"{name}: most % wrong", 100 * max(s.wrong for s in scores), 100 * RATE)
         peer = "the best fixed threshold" if "scopes" in name else "fixed wording"
-        if name not in ("fixed", "changed facts"):
+        # The default comparison promises no hits for answers whose words vary.
+        if name.endswith((", fixed", ", same_meaning")) and not name.startswith("changed facts"):
             report.at_least(f"{name}: hits / those of {peer}", report.ratio(hits, peer_hits), 0.7)
     return report
 

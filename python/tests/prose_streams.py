@@ -1,5 +1,5 @@
-"""Banking77's questions with answers in prose, through LangChain or LiteLLM with the cache's
-default options. The answers are model-written, and a scripted server gives them."""
+"""Banking77's questions with answers in prose, through LangChain or LiteLLM. The answers are
+model-written, and a scripted server gives them."""
 
 import random
 import uuid
@@ -69,9 +69,8 @@ def through_litellm(cache, model):
     return ask
 
 
-def play(through, endpoint, stream, users=1, *, paced=True, **options):
-    """The outcomes, and the cache's statistics. `paced`: each comparison ends before the next
-    request, as it does beside a real model."""
+def play(through, endpoint, stream, users=1, **options):
+    """The outcomes, and the cache's statistics."""
     options = {"name": uuid.uuid4().hex, "deadline": 10, "seed": 1} | options
     with SemanticCache(endpoint, **options) as cache, rig.ScriptedModel() as model:
         ask, outcomes = through(cache, model), []
@@ -82,6 +81,4 @@ def play(through, endpoint, stream, users=1, *, paced=True, **options):
             right = facts_of[ask(question, f"user {i % users}")] == facts
             hit = len(model.requests) == before
             outcomes.append(data.MISS if not hit else data.RIGHT if right else data.WRONG)
-            if paced:
-                cache.flush()
         return outcomes, cache.statistics()

@@ -24,6 +24,10 @@ _THREADS = 4  # for lookups, and as many for stores
 _STORES_WAITING_MAX = 256
 _MISSES_MAX = 65536  # whose answers are awaited; those of failed requests never come
 _WARNING_SECONDS = 60.0
+_DROPPED = (
+    f"{_STORES_WAITING_MAX} answers wait to be stored, so the cache drops this one and does not "
+    "learn from it. The nodes or `same_answer` are too slow"
+)
 _T = TypeVar("_T")
 _log = logging.getLogger("terrace.semantic")
 
@@ -94,7 +98,7 @@ class Adapter:
         self._stores = ThreadPoolExecutor(_THREADS, "terrace-store")
         self._room = threading.Semaphore(_STORES_WAITING_MAX)
         self._misses = Recent[float](_MISSES_MAX)
-        self._warned: dict[type, float] = {}
+        self._warned: dict[object, float] = {}
 
     def check(self, request: Request) -> Lookup:
         return self.cache.check(request.prompt, model=request.model, scope=request.scope)
@@ -120,10 +124,8 @@ class Adapter:
         try:
             return call(*arguments)
         except Exception as error:  # also of the caller's embedding or judge
-            if time.monotonic() - self._warned.get(type(error), -math.inf) >= _WARNING_SECONDS:
-                self._warned[type(error)] = time.monotonic()
-                cause = error if isinstance(error, NotCachedError) else f"{error!r:.300}"
-                _log.warning("a request goes on without the semantic cache: %s", cause)
+            cause = str(error) if isinstance(error, NotCachedError) else f"{error!r:.300}"
+            self._warn(type(error), cause)
             return None
 
     async def lookup_in_thread(self, call: Callable[..., _T], *arguments: Any) -> _T | None:
@@ -137,7 +139,13 @@ class Adapter:
     async def store_in_thread(self, call: Callable[..., object], *arguments: Any) -> None:
         """As guarded(). The call goes on after `wait`. It is dropped if too many are waiting."""
         if not self._room.acquire(blocking=False):
+            self._warn("dropped", _DROPPED)
             return
         future: Future[object] = self._stores.submit(self.guarded, call, *arguments)
         future.add_done_callback(lambda _: self._room.release())
         await asyncio.wait([asyncio.wrap_future(future)], timeout=self._wait)
+
+    def _warn(self, kind: object, cause: str) -> None:
+        if time.monotonic() - self._warned.get(kind, -math.inf) >= _WARNING_SECONDS:
+            self._warned[kind] = time.monotonic()
+            _log.warning("a request goes on without the semantic cache: %s", cause)

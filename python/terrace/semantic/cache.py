@@ -16,6 +16,7 @@ from terrace.semantic.decisions import Decision, LearnedThreshold, Source
 from terrace.semantic.entries import Answer, Entries, StoredKv
 from terrace.semantic.forks import restart_after_fork
 from terrace.semantic.learning import Teacher
+from terrace.semantic.meaning import same_meaning
 from terrace.semantic.plans import Plan, Planner
 from terrace.semantic.query import EmbeddingOption, Queries, Query
 from terrace.semantic.recent import Recent
@@ -27,7 +28,6 @@ from terrace.semantic.worth import check_ttl, ttl_of, worth_of
 ANSWER_CHARS_MAX = 1_000_000
 DATA_BYTES_MAX = 16 << 20
 _PLANS_KEPT = 8192
-_END_SECONDS = 2.0  # for the comparison that runs when the cache is cleared or closed
 
 
 @dataclass(frozen=True)
@@ -83,7 +83,8 @@ class SemanticCache:
         ONNX model. None: one for English, and one for other languages. This call waits up to 10 s
         for each that it loads. A request never waits for one: it misses meanwhile.
         same_answer(stored, fresh) says whether two answers agree, and runs inside store(). None:
-        same_meaning(), in a thread of the cache.
+        they need the same words, apart from layout and plain courtesies. same_meaning also accepts
+        rewordings, by an inference model. That model then also bars opposite questions.
         judge(question, stored question, its answer) must accept each hit that is not identical.
         `dialogue`: earlier messages must be "similar", each with a cosine of `dialogue_similarity`,
         or "exact"; or "ignore" them. `deadline`: seconds for each read; writes get four times that.
@@ -100,7 +101,7 @@ class SemanticCache:
         self._decision = decision or LearnedThreshold(0.02 if error_rate is None else error_rate)
         self._same_answer, self._judge = same_answer, judge
         self._ttl = check_ttl(ttl)
-        self._queries = Queries(name, embedding, dialogue)
+        self._queries = Queries(name, embedding, dialogue, infers=same_answer is same_meaning)
         self._dialogue_similarity, self._seed = dialogue_similarity, seed
         self._deadline, self._durability = deadline, durability
         self._connection = Connection(client, name, index_endpoints)
@@ -183,13 +184,12 @@ class SemanticCache:
             made = after._made
         try:
             query, plan = made or self._planner.plan(query)
-            lesson = self._teacher.begin(query, plan, answer)
+            lesson = self._teacher.learn(query, plan, answer)
             if answer is None:
                 return False
-            if not self._teacher.is_redundant(lesson):
+            if not lesson.redundant:
                 kept = Answer(answer, query.texts, bytes(data), float(seconds), float(cost), kv)
-                entry = self._entries.add(query, kept, lesson.group, ttl, worth)
-                self._teacher.finish_later(lesson, entry)
+                self._entries.add(query, kept, lesson.group, ttl, worth)
         except Error as error:
             self._failed(error)
             return False
@@ -242,14 +242,13 @@ class SemanticCache:
         return True
 
     def flush(self, timeout: float | None = None) -> bool:
-        """Waits until the cache has learned from all that this object has stored. For tests, and
-        before a short program ends. False: comparisons are left after `timeout` seconds."""
-        return self._teacher.wait(timeout)
+        """Returns True at once, because store() learns before it returns. For programs of 0.3
+        and 0.4, whose caches compared answers in a thread."""
+        return True
 
     def clear(self) -> None:
         """Removes the answers of this cache's name, in all scopes and for all processes, with what
         was learned from them. terrace.Error: a node or service failed, and some may be left."""
-        self._teacher.forget(_END_SECONDS)
         self._entries.clear()
 
     def statistics(self) -> dict[str, float]:
@@ -258,9 +257,7 @@ class SemanticCache:
         return self._totals.copy()
 
     def close(self) -> None:
-        """Drops the comparisons that wait, and closes the client if the cache opened it.
-        Idempotent."""
-        self._teacher.forget(_END_SECONDS)
+        """Closes the client if the cache opened it. Idempotent."""
         self._connection.close()
 
     def __enter__(self) -> SemanticCache:
@@ -320,8 +317,6 @@ class SemanticCache:
         """Why a candidate with this chance to be served is not. None: it is."""
         if not serve:
             return "uncertain"
-        if self._teacher.is_behind():
-            return "behind"
         return "audit" if self._random.random() >= serve else None
 
     def _failed(self, error: Error) -> None:

@@ -16,7 +16,6 @@ from terrace.namespace import Namespace
 from terrace.retention import Retention
 from terrace.semantic.connection import Connection
 from terrace.semantic.query import Query
-from terrace.semantic.recent import Recent
 from terrace.semantic.request import digest_of
 
 # An entry's data in the index: the version, Query.digest, Query.guard, the group, and the size of
@@ -24,7 +23,7 @@ from terrace.semantic.request import digest_of
 _DATA = struct.Struct("<B16s8sQI")
 _VERSION = 1
 # A note that gives an entry another group: a mark, the start of the entry's key, and the group.
-# Adding the entry again would bring it back after an erasure.
+# Only 0.3 and 0.4 regrouped entries. Their notes are read, and renewed before they fade.
 _GROUP_NOTE = struct.Struct("<3s8sQ")
 _GROUP_MARK = b"\xffgr"
 _GROUP_NOTE_AGE_MAX = 16  # notes; the index keeps an entry's last 32
@@ -32,7 +31,6 @@ _GROUP_NOTE_AGE_MAX = 16  # notes; the index keeps an entry's last 32
 _UNIQUE_BYTES = 16
 _WRITE_DEADLINES = 4  # a write may wait for a disk
 _REJECTION_WORTH = _POOLS_WORTH = 100.0
-_TEXTS_KEPT, _TEXT_BYTES_KEPT = 1024, 1 << 16
 _CLEAR_SECONDS = 10.0
 # Without a time, a node would take an answer to be as cheap as KV of its size.
 _UNKNOWN_SECONDS = 1.0
@@ -103,7 +101,6 @@ class Entries:
         self._connection, self._name = connection, connection.name
         self._read, self._write = deadline, _WRITE_DEADLINES * deadline
         self._durability = durability
-        self._texts = Recent[str](_TEXTS_KEPT)
         # The scope with the notes of all small scopes. Each begins with its Query.pool.
         self.pools = b"semantic pools " + digest_of(self._name)
         self._pools_log, self._kept_log = 0, -1
@@ -135,17 +132,9 @@ class Entries:
         result.check()
         return Answer.unpack(bytes(into))
 
-    def text(self, scope: bytes, entry: Entry) -> str | None:
-        """Of the answer, for comparisons only: the object may be gone by now."""
-        if (text := self._texts.get(entry.key)) is None and (answer := self.load(scope, entry)):
-            text = answer.text
-            if entry.size <= _TEXT_BYTES_KEPT:
-                self._texts.put(entry.key, text)
-        return text
-
     def add(
         self, query: Query, answer: Answer, group: int, ttl: float | None, worth: float
-    ) -> Entry:
+    ) -> None:
         """Replaces the entry of the identical request."""
         name, packed = query.scope + os.urandom(_UNIQUE_BYTES), answer.pack()
         key = self._objects.raw_keys([name])
@@ -160,15 +149,6 @@ class Entries:
         ).wait().check()
         entry = Entry(query.digest, query.guard, group, len(packed), key)
         self._add(query, entry, ttl, worth)
-        return entry
-
-    def remove(self, scope: bytes, entry: Entry) -> None:
-        self._index.remove(scope, [_id_of(entry.digest)], deadline=self._write)
-        self.erase_answer(entry)
-
-    def regroup(self, scope: bytes, entry: Entry, group: int) -> None:
-        note = _GROUP_NOTE.pack(_GROUP_MARK, entry.key, group)
-        self._index.update(scope, _id_of(entry.digest), entry_note=note, deadline=self._write)
 
     def reject(self, query: Query) -> None:
         """Adds an entry without an answer. For its neighbors it counts as another answer."""
@@ -190,7 +170,8 @@ class Entries:
         id_ = _id_of(entry.digest)
         self._index.update(scope, id_, entry_note=note, scope_note=note, deadline=self._write)
         if entry.group_fades:
-            self.regroup(scope, entry, entry.group)
+            renewed = _GROUP_NOTE.pack(_GROUP_MARK, entry.key, entry.group)
+            self._index.update(scope, id_, entry_note=renewed, deadline=self._write)
         if not pool:
             return
         if (log := self._pools_log) != self._kept_log:

@@ -5,21 +5,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from terrace.semantic.answers import SimilarAnswers
+from terrace.semantic.answers import SimilarAnswers, same_words
 from terrace.semantic.cache import SemanticCache
 from terrace.semantic.decisions import FixedThreshold
 from terrace.semantic.embedding import OnnxEmbedding
 from terrace.semantic.litellm import TerraceCache
+from terrace.semantic.meaning import same_meaning
 
 _NUMBER, _TEXT = ((int, float), "a number"), ((str,), "a text")
 _SECONDS = ((int, float), "a number of seconds")
 _ENDPOINTS = ((str, list), "HOST:PORT, or a list of such")
+_COMPARISONS = {"same_meaning": same_meaning, "same_words": same_words}
 OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
     "endpoints": _ENDPOINTS,
     "index_endpoints": _ENDPOINTS,
     "name": _TEXT,
     "error_rate": _NUMBER,
     "threshold": _NUMBER,
+    "same_answer": _TEXT,
     "answer_similarity": _NUMBER,
     "embedding": _TEXT,
     "dialogue": _TEXT,
@@ -47,6 +50,14 @@ def cache_from(settings: Mapping[str, Any]) -> TerraceCache:
             if "error_rate" in options:
                 raise ValueError("a fixed threshold has no error_rate; give one of the two")
             options["decision"] = FixedThreshold(options.pop("threshold"))
+        if "same_answer" in options:
+            if "answer_similarity" in options:
+                raise ValueError("give same_answer or answer_similarity, not both")
+            if (chosen := options["same_answer"]) not in _COMPARISONS:
+                raise ValueError(
+                    f"same_answer is {chosen!r:.60}; it must be {' or '.join(_COMPARISONS)}"
+                )
+            options["same_answer"] = _COMPARISONS[chosen]
         adapter = {name: options.pop(name) for name in ("share", "mode", "wait") if name in options}
         if "embedding" in options:
             options["embedding"] = OnnxEmbedding(options["embedding"])

@@ -1,9 +1,8 @@
-"""The default comparison of answers: whether they state the same, in whatever words."""
+"""Whether two answers state the same: by default in the same words, or in whatever words."""
 
 from __future__ import annotations
 
 import functools
-from difflib import SequenceMatcher
 
 from terrace.semantic import courtesy, guards
 from terrace.semantic.alignment import align, conflict, has_values, names_of
@@ -40,9 +39,15 @@ def at_once(stored: str, fresh: str) -> bool | None:
     return None if sentences and related and has_values(a, b) and has_values(b, a) else False
 
 
+def same_statements(stored: str, fresh: str) -> bool:
+    """The default comparison. Answers differ if only a model could tell whether they agree."""
+    return at_once(stored, fresh) is True
+
+
 def same_meaning(stored: str, fresh: str) -> bool:
     """True if both answers state the same, in the same order. Greetings, offers of more help and
-    layout do not count. English answers may be reworded; others need the same words.
+    layout do not count. English answers may be reworded; others need the same words. It can
+    overlook a changed fact in a reworded answer.
 
     It takes up to a second of CPU time for 200 words, and its first calls download the models.
     Without them all answers need the same words, and the log says so."""
@@ -64,11 +69,6 @@ def same_meaning(stored: str, fresh: str) -> bool:
 def plain_words(answer: str) -> Words:
     """Equal only for answers that agree at once."""
     return (_is_prose(answer) and _plain(answer).words + _plain(answer).literals) or (answer,)
-
-
-def likeness(first: str, second: str) -> float:
-    """0 to 1: how much of two answers is the same words, in any order."""
-    return SequenceMatcher(None, plain_words(first), plain_words(second)).quick_ratio()
 
 
 def _is_prose(answer: str) -> bool:

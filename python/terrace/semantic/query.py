@@ -52,7 +52,7 @@ class Query(NamedTuple):
     # The request under the English embedding. It was stored there if no other one was loaded.
     former: Query | None = None
     unread: str = "unread"  # the reason of a miss without `dimensions`
-    infers: bool = False  # it has the default English embedding, so a guard may load a model too
+    infers: bool = False  # a guard may load the inference model
 
     def is_opposed_to(self, asked: Sequence[str]) -> bool:
         """Whether the guards bar an entry with these texts, although its digest matches."""
@@ -64,12 +64,15 @@ class Query(NamedTuple):
 
 
 class Queries:
-    """Makes the queries of one cache. Thread-safe."""
+    """Makes the queries of one cache. Thread-safe. `infers`: the inference model judges the
+    questions that have the default English embedding."""
 
-    def __init__(self, name: str, embedding: EmbeddingOption, dialogue: str) -> None:
+    def __init__(
+        self, name: str, embedding: EmbeddingOption, dialogue: str, *, infers: bool
+    ) -> None:
         if dialogue not in DIALOGUES:
             raise ValueError(f"dialogue is {dialogue!r}; it must be one of {', '.join(DIALOGUES)}")
-        self._name, self._dialogue = name, dialogue
+        self._name, self._dialogue, self._infers = name, dialogue, infers
         self._given = _embedding_of(embedding)
         with contextlib.suppress(ImportError):
             IDENTIFIER.get(wait=_START_SECONDS)
@@ -95,7 +98,7 @@ class Queries:
         query = self._make(request, english, None)
         asked = [message.text for message in request.history[::2]][-2:]  # "Ok?" has no language
         if is_english(" ".join([request.question, *asked])):
-            return query._replace(infers=True)
+            return query._replace(infers=self._infers)
         if (multilingual := MULTILINGUAL.get()) is None:
             return query._replace(dimensions=0, unread="loading")
         return self._make(request, multilingual, None)._replace(former=query)

@@ -15,8 +15,6 @@ _MISSES = {
     "be equal, so keep what changes with each request out of them, or share more widely",
     "uncertain": "no stored question was near enough",
     "audit": "they were audits. Their share falls while the audited answers are right",
-    "behind": "audits waited for their comparison. Its model is still loading, or this process "
-    "gets more answers than one thread compares",
     "guard": "the nearest questions differed in numbers, negations, opposites, order or language",
     "dialogue": "their earlier messages differed. See the option `dialogue`",
     "judge": "your judge refused them",
@@ -31,7 +29,8 @@ _MISSES = {
 }
 REASONS = (*HITS, *_MISSES)
 _TOTALS = ("checks", "hits", "misses", "stores", "failures", "seconds_saved", "cost_saved")
-_COMPARISONS = ("compared", "agreed", "audited", "audited_wrong", "reported_wrong", "not_compared")
+_COMPARISONS = ("compared", "agreed", "audited", "audited_wrong", "reported_wrong")
+_ALWAYS_ZERO = ("behind", "not_compared")  # programs of 0.3 and 0.4 read them
 _FIRST_REVIEW = 250  # checks. Each later review comes after twice as many
 _HITS_LOW = 0.1  # of the requests that are no repeats
 
@@ -44,7 +43,8 @@ class Totals:
     def __init__(self, learns: bool) -> None:
         self._learns = learns
         self._lock = threading.Lock()
-        self._counts: dict[str, float] = dict.fromkeys((*_TOTALS, *_COMPARISONS, *REASONS), 0)
+        names = (*_TOTALS, *_COMPARISONS, *REASONS, *_ALWAYS_ZERO)
+        self._counts: dict[str, float] = dict.fromkeys(names, 0)
         self._reviewed = dict(self._counts)
         self._logged: set[object] = set()
 
@@ -96,13 +96,8 @@ def why_hits_are_low(counts: Mapping[str, float], learns: bool) -> str | None:
 def _why_uncertain(counts: Mapping[str, float]) -> str:
     if counts["stores"] < counts["uncertain"] / 2:
         return f"Only {counts['stores']:.0f} answers were stored; call store() after every miss"
-    if counts["compared"] < counts["uncertain"] / 2:
-        return (
-            f"Only {counts['compared']:.0f} answers were compared: they come faster than one "
-            "thread compares them, or its model is not loaded"
-        )
     return (
         f"{counts['agreed']:.0f} of {counts['compared']:.0f} fresh answers agreed with that of the "
-        "nearest question. If the others were only reworded, ask the model for shorter answers at "
-        "temperature 0, or set `same_answer`. Otherwise only a higher `error_rate` serves more"
+        "nearest question. Free text rarely agrees: ask the model for labels or fixed answers, or "
+        "set `same_answer`. If the answers really differ, only a higher `error_rate` serves more"
     )

@@ -243,6 +243,20 @@ def test_the_threads_work_in_a_forked_worker(cache):
     assert os.waitpid(worker, 0)[1] == 0
 
 
+def test_the_log_says_when_slow_stores_make_the_adapter_drop_answers(cache, caplog):
+    adapter, gate, stored = Adapter(cache, wait=0.001), threading.Event(), []
+
+    async def store_many():
+        for i in range(260):
+            await adapter.store_in_thread(lambda i: gate.wait(60) and stored.append(i), i)
+        gate.set()
+        await asyncio.to_thread(adapter._stores.shutdown)
+
+    asyncio.run(store_many())
+    assert sorted(stored) == list(range(256))
+    assert caplog.text.count("256 answers wait to be stored") == 1
+
+
 @pytest.mark.parametrize("finish", ["length", "content_filter", "tool_calls", None, "error"])
 @pytest.mark.parametrize("streaming", [False, True])
 def test_only_finished_text_is_stored(model, finish, streaming):

@@ -325,12 +325,23 @@ def test_the_example_of_the_manual(node, model, capsys):
         ({"error_rate": 2}, "between 0 and 1"),
         ({"share": "org"}, "one of user, key, team, all"),
         ({"answer_similarity": 90}, "above 0 and at most 1"),
+        ({"same_answer": "meaning"}, "it must be same_meaning or same_words"),
+        ({"same_answer": "same_words", "answer_similarity": 0.9}, "not both"),
         ({"wait": 0}, "positive number of seconds"),
     ],
 )
 def test_a_wrong_option_of_the_proxy_is_refused(node, settings, message):
     with pytest.raises(ValueError, match=f"callback_settings.terrace: .*{message}"):
         cache_from({"endpoints": node.endpoint} | settings)
+
+
+@pytest.mark.parametrize(("same_answer", "agreed"), [(None, 0), ("same_meaning", 1)])
+def test_the_proxy_accepts_a_rewording_only_with_same_meaning(node, same_answer, agreed):
+    settings = {"endpoints": node.endpoint, "name": f"proxy-{agreed}", "deadline": 10}
+    with cache_from(settings | {"same_answer": same_answer})._adapter.cache as cache:
+        assert cache.store(QUESTION, "The capital of France is Paris.")
+        assert cache.store(PARAPHRASE, "Paris is the capital of France.")
+        assert {"compared": 1, "agreed": agreed}.items() <= cache.statistics().items()
 
 
 def test_the_manual_has_each_option_of_the_proxy():

@@ -1,4 +1,4 @@
-"""The default comparison of answers, and the default embeddings, with their real models."""
+"""The comparisons of answers, and the default embeddings, with their real models."""
 
 import itertools
 import os
@@ -7,24 +7,27 @@ import random
 import socket
 import subprocess
 import sys
-import threading
-import time
+from difflib import SequenceMatcher
 
 import pytest
 import semantic_data as data
 from answer_mutations import mutants
 from conftest import ROOT
-from terrace.semantic import FixedThreshold, SemanticCache, meaning, same_meaning
+from terrace.semantic import FixedThreshold, SemanticCache, VCache, meaning, same_meaning
 from terrace.semantic.embedding import ENGLISH, MULTILINGUAL
 from terrace.semantic.encoder_graph import QUANTIZED, graph_of
 from terrace.semantic.entailment import ENTAILMENT, Entailment
 from terrace.semantic.language import IDENTIFIER, is_english
-from terrace.semantic.learning import _agrees_with_group
+from terrace.semantic.meaning import same_statements
 from test_semantic_cache import make, questions
 
 STEPS = "open the cards tab in the app, choose the new card and tap the green button"
 STORED = f"You can {STEPS}."
 REWORDED = "In the app, go to the cards tab, select your new card and press the green button."
+
+
+def likeness(first, second):
+    return SequenceMatcher(None, *map(meaning.plain_words, (first, second))).quick_ratio()
 
 
 @pytest.mark.parametrize(
@@ -44,6 +47,7 @@ REWORDED = "In the app, go to the cards tab, select your new card and press the 
 )
 def test_what_takes_no_model(stored, fresh, same):
     assert meaning.at_once(stored, fresh) is meaning.at_once(fresh, stored) is same
+    assert same_statements(stored, fresh) is bool(same)
 
 
 @pytest.mark.parametrize(
@@ -87,6 +91,7 @@ def test_what_takes_no_model(stored, fresh, same):
     ],
 )
 def test_another_fact_does_not_agree(pair):
+    assert not same_statements(*pair.split("|"))
     assert not same_meaning(*pair.split("|"))
 
 
@@ -118,7 +123,7 @@ def test_courtesies_and_rewordings_agree_and_look_alikes_do_not(name, reworded_m
             framed.append(same_meaning(first, " ".join(map(rng.choice, parts))))
         reworded.append(same_meaning(first, second))
         for wrong in topic["wrong"]:
-            copied = max(topic["wordings"], key=lambda text: meaning.likeness(text, wrong))
+            copied = max(topic["wordings"], key=lambda text: likeness(text, wrong))
             missed += [wrong] * same_meaning(copied, wrong)
     assert all(framed)
     # The model takes the residents of a country for its citizens.
@@ -126,15 +131,16 @@ def test_courtesies_and_rewordings_agree_and_look_alikes_do_not(name, reworded_m
     assert sum(reworded) >= reworded_min * len(reworded)
 
 
-def test_mutants_of_public_texts_disagree():
+@pytest.mark.parametrize(("same", "missed_max"), [(same_statements, 0), (same_meaning, 0.01)])
+def test_mutants_of_public_texts_disagree(same, missed_max):
     """The texts are paragraphs of Python's reference manual."""
     rng = random.Random(1)
     parts = {part for text in pydoc_data.topics.topics.values() for part in text.split("\n\n")}
     texts = sorted(" ".join(part.split()) for part in parts if 200 < len(part) < 1200)
     pairs = [(text, mutant) for text in rng.sample(texts, 60) for _, mutant in mutants(text, rng)]
     assert len(pairs) > 250
-    missed = [pair for pair in pairs if same_meaning(*pair)]
-    assert len(missed) <= 0.01 * len(pairs), missed
+    missed = [pair for pair in pairs if same(*pair)]
+    assert len(missed) <= missed_max * len(pairs), missed
 
 
 @pytest.mark.parametrize("words", [20, 65, 200])
@@ -144,17 +150,24 @@ def test_most_rewordings_agree_and_most_with_a_wrong_fact_do_not(words):
     assert sum(map(same_meaning, answers, wrong)) <= 0.4 * len(answers)
 
 
-def test_an_audit_notices_another_order_in_the_served_answers_own_group():
-    """Earlier releases have stored such groups."""
-    served, fresh = "1. Nimbus Air\n2. Comet Flex", "1. Comet Flex\n2. Nimbus Air"
-    assert not _agrees_with_group(fresh, [served, fresh])
+def test_by_default_no_answer_with_a_wrong_fact_agrees():
+    pairs = [
+        (right, wrong)
+        for words in (20, 65, 200)
+        for *rights, wrong in data.rewordings(words)
+        for right in rights
+    ]
+    for name in ("short", "held_out", "chinese"):
+        for topic in data.answers(name)["topics"].values():
+            pairs += itertools.product(topic["wordings"], topic["wrong"])
+    assert len(pairs) > 300
+    assert [pair for pair in pairs if same_statements(*pair)] == []
 
 
 @pytest.mark.parametrize(
     "texts",
     [
         "How do I turn on dark mode?|How can I turn on dark mode?|Help me switch dark mode off.",
-        "How do I thaw the meat?|How do I defrost the meat?|How do I freeze the meat?",
         "¿Cómo puedo cerrar mi cuenta?|Quiero cerrar mi cuenta.|Como posso fechar a minha conta?",
         "Quiero abrir mi cuenta.|¿Cómo puedo abrir mi cuenta?|Quiero cerrar mi cuenta.",
         "Как изменить мой пароль?|Я хочу поменять свой пароль|Як змінити мій пароль?",
@@ -162,11 +175,20 @@ def test_an_audit_notices_another_order_in_the_served_answers_own_group():
     ],
 )
 def test_an_opposite_or_another_language_does_not_hit(client, texts):
-    assert all(model.get(wait=None) for model in (ENGLISH, MULTILINGUAL, ENTAILMENT, IDENTIFIER))
+    assert all(model.get(wait=None) for model in (ENGLISH, MULTILINGUAL, IDENTIFIER))
     stored, alike, other = texts.split("|")
     cache = make(client, embedding=None, decision=FixedThreshold(0.5))
     assert cache.store(stored, "answer")
     assert (cache.check(alike).reason, cache.check(other).reason) == ("similar", "guard")
+
+
+@pytest.mark.parametrize(("same_answer", "reason"), [(None, "similar"), (same_meaning, "guard")])
+def test_only_same_meaning_bars_an_opposite_that_no_table_has(client, same_answer, reason):
+    assert all(model.get(wait=None) for model in (ENGLISH, ENTAILMENT))
+    cache = make(client, embedding=None, decision=FixedThreshold(0.5), same_answer=same_answer)
+    assert cache.store("How do I thaw the meat?", "answer")
+    assert cache.check("How do I defrost the meat?").reason == "similar"
+    assert cache.check("How do I freeze the meat?").reason == reason
 
 
 def test_the_graphs_give_the_results_of_transformers(monkeypatch):
@@ -187,64 +209,87 @@ def test_the_graphs_give_the_results_of_transformers(monkeypatch):
         graph_of({"model_type": "mpnet"}, {})
 
 
-@pytest.fixture
-def gate(monkeypatch):
-    """No comparison by a model ends while this is clear."""
-    event = threading.Event()
-    monkeypatch.setattr(meaning, "same_meaning", lambda *t: event.wait(60) and same_meaning(*t))
-    yield event
-    event.set()
+DEFAULTS = """
+import sys, terrace
+from terrace.semantic import embedding, entailment, same_meaning
+calls = []
+entailment.ENTAILMENT.get = lambda wait=0: calls.append(wait)
+assert embedding.ENGLISH.get(wait=None)
+endpoint, name, *answers = sys.argv[1:]
+options = {"same_answer": same_meaning} if name == "same_meaning" else {}
+with terrace.SemanticCache(endpoint, name=name, deadline=10, **options) as cache:
+    for verb, answer in zip(("thaw", "freeze"), answers):
+        assert not cache.check(f"How do I {verb} the meat?")
+        assert cache.store(f"How do I {verb} the meat?", answer)
+    print(cache.statistics()["compared"], bool(calls))
+"""
 
 
-def test_no_request_waits_for_a_comparison_and_none_hits_while_audits_wait(client, gate):
-    cache, asked = make(client, error_rate=0.2), questions("card")
+@pytest.mark.parametrize(("name", "wanted"), [("default", False), ("same_meaning", True)])
+def test_only_same_meaning_asks_for_the_inference_model(node, name, wanted):
+    """These questions and these answers each need that model for a verdict."""
+    command = [sys.executable, "-c", DEFAULTS, node.endpoint, name, STORED, REWORDED]
+    output = subprocess.check_output(command, cwd=ROOT / "python", text=True, timeout=120)
+    assert output == f"1 {wanted}\n"
 
-    def ask(answer, count):
-        found = []
-        for question in itertools.islice(asked, count):
-            found.append(cache.check(question))
-            assert found[-1] or cache.store(question, answer)
-        return [each.reason for each in found]
 
-    assert ask(STORED, 60).count("similar") > 30
-    compared = cache.statistics()["compared"]
-    assert "similar" not in ask(REWORDED, 200)[-20:]
-    assert cache.statistics()["behind"] > 0
-    assert not cache.flush(0.01)
-    gate.set()
-    assert cache.flush(60)
+def play(cache, answers, count, seed=0):
+    """Whether each question hit. The model takes turns with `answers`."""
+    found, turns = [], itertools.cycle(answers)
+    for question in itertools.islice(questions("card", seed), count):
+        found.append(cache.check(question).hit)
+        assert found[-1] or cache.store(question, next(turns))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("other", "same_answer", "agrees"),
+    [
+        (f"Sure! You can {STEPS}. I hope that helps!", None, True),
+        (STORED.replace("green", "red"), None, False),
+        (REWORDED, None, False),
+        (REWORDED, same_meaning, True),
+    ],
+)
+def test_similar_questions_hit_often_only_if_answers_agree(client, other, same_answer, agrees):
+    cache = make(client, error_rate=0.05, same_answer=same_answer)
+    hits = sum(play(cache, [STORED, other], 150))
     counts = cache.statistics()
-    assert counts["agreed"] == counts["compared"] > compared + 50
-    # The two wordings are in one group now, or the cache would trust neither.
-    assert ask(REWORDED, 20).count("similar") > 14
+    assert (counts["agreed"] == counts["compared"]) == agrees
+    assert hits > 75 if agrees else hits <= 0.05 * 150  # within the rate, even if all are wrong
 
 
-def test_comparisons_go_on_after_their_node_has_died_during_one(own_node, gate):
-    with make(own_node.endpoint, deadline=2) as cache:
-
-        def store_two_wordings():
-            assert any(cache.store("card lost", STORED) or time.sleep(0.1) for _ in range(300))
-            assert cache.store("card gone", REWORDED)
-
-        store_two_wordings()
-        own_node.kill()
-        gate.set()
-        assert cache.flush(60)
-        assert (cache.statistics()["failures"], cache.statistics()["compared"]) == (1, 0)
-        own_node.restart()
-        store_two_wordings()
-        assert cache.flush(60)
-        assert cache.statistics()["agreed"] == 1
-
-
-def test_a_late_comparison_brings_no_cleared_entry_back(client, gate):
-    cache, other = (make(client, name="late") for _ in "ab")
+def test_store_has_learned_when_it_returns_and_released_programs_find_their_names(client):
+    cache = make(client, same_answer=same_meaning)
     assert cache.store("card lost", STORED)
     assert cache.store("card gone", REWORDED)
-    other.clear()
-    gate.set()
-    assert cache.flush(60)
-    assert cache.check("card gone").reason == "empty"
+    assert {"agreed": 1, "behind": 0, "not_compared": 0}.items() <= cache.statistics().items()
+    assert cache.flush(timeout=0)
+
+
+def test_audits_end_the_trust_that_same_meaning_has_built(client):
+    """The releases 0.3 and 0.4 wrote such notes by default."""
+    former = make(client, name="trust", error_rate=0.05, same_answer=same_meaning)
+    assert sum(play(former, [STORED, REWORDED], 150)) > 75
+    cache = make(client, name="trust", error_rate=0.05)
+    found = play(cache, [REWORDED.replace("green", "red"), STORED.replace("new", "old")], 200, 1)
+    assert any(found[:10])
+    assert not any(found[-100:])
+
+
+def test_a_group_that_a_release_has_changed_stays(client):
+    """The releases 0.3 and 0.4 wrote this note. The index keeps an entry's last 32 notes."""
+    cache = make(client, decision=VCache(0.2))
+    assert cache.store("card lost", STORED)
+    query, plan = cache.check("card lost")._made
+    note = b"\xffgr" + plan.entry.key[:8] + (77).to_bytes(8, "little")
+    entry_id = int.from_bytes(query.digest[:8], "little")
+    cache._connection.get().index.update(query.scope, entry_id, entry_note=note)
+    for question in itertools.islice(questions("card"), 50):
+        assert cache.store(question, STORED)
+    assert cache.statistics()["agreed"] == 50
+    found = cache.check("card lost")
+    assert (found.answer, found._made[1].entry.group) == (STORED, 77)
 
 
 @pytest.mark.parametrize(

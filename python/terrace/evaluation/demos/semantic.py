@@ -146,6 +146,7 @@ def show(report: dict[str, Any]) -> None:
         )
     print(
         "\nA miss gets its answer from the list of questions, and a hit is compared with that."
+        "\nThese answers are fixed. If a model writes free text, similar questions rarely hit."
         f"\nTime saved is the model's time for the right hits, less all measured time in the cache."
         f"\nAn answer of the model takes {report['model_seconds']:.3g} s "
         f"({report['model_seconds_source']})."
