@@ -327,7 +327,7 @@ bool ChunkStore::may_be_shared(NamespaceId ns) const {
 }
 
 void ChunkStore::share_all() {
-  if (store_.shared->present()) owner_->shared_write_back().drain();
+  if (store_.shared->present()) store_.shared_write_back->drain();
 }
 
 bool ChunkStore::evict_step(EvictScan* scan) {

@@ -176,6 +176,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.retention = &retention;
   parts.shared_loader = &shared_loader;
   parts.shared_publisher = &shared_publisher;
+  parts.shared_write_back = &shared_write_back;
   parts.balancer = &balancer;
   parts.registry = &registry;
   parts.write_back = &write_back;
@@ -252,9 +253,6 @@ SingleFlight& Store::single_flight() {
 }
 StoreAdmin& Store::admin() {
   return owned_->admin;
-}
-SharedWriteBack& Store::shared_write_back() {
-  return owned_->shared_write_back;
 }
 Purger& Store::purger() {
   return owned_->purger;

@@ -15,7 +15,6 @@ class ObjectReads;
 class Prefetcher;
 class Purger;
 class SharedMedium;
-class SharedWriteBack;
 class SingleFlight;
 class StoreAdmin;
 
@@ -45,7 +44,6 @@ class Store {
   SingleFlight& single_flight();
   StoreAdmin& admin();
   Purger& purger();
-  SharedWriteBack& shared_write_back();
   /// The highest namespace number among the objects that open() found; 0 if it found none.
   uint32_t highest_namespace() const { return highest_namespace_; }
 

@@ -46,6 +46,7 @@ class RowQueue;
 class SharedLoader;
 class SharedPublisher;
 class SharedTier;
+class SharedWriteBack;
 class SlabBalancer;
 class SlabRegistry;
 class Staging;
@@ -122,6 +123,7 @@ struct StoreParts {
   RetentionTable* retention = nullptr;
   SharedLoader* shared_loader = nullptr;
   SharedPublisher* shared_publisher = nullptr;
+  SharedWriteBack* shared_write_back = nullptr;
   SlabBalancer* balancer = nullptr;
   SlabRegistry* registry = nullptr;
   WriteBack* write_back = nullptr;

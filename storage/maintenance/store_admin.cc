@@ -12,6 +12,7 @@
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/relocator.h"
 #include "storage/placement/write_back.h"
+#include "storage/publishing/shared_write_back.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -123,6 +124,14 @@ bool StoreAdmin::drain_step(DrainPass* pass) {
       store_, pass, DrainPass::kRunningMax,
       [this](uint32_t id) { return !store_.index[id].has(IndexEntry::on_nvme); },
       [this](uint32_t id, Then then) { store_.write_back->make_durable(id, std::move(then)); });
+}
+
+Status StoreAdmin::publish(std::shared_ptr<PublishPass> pass) {
+  if (!store_.shared->present()) {
+    return error(StatusCode::kFailedPrecondition, "the node has no shared tier");
+  }
+  store_.shared_write_back->drain(std::move(pass));
+  return ok_status();
 }
 
 // Devices.

@@ -25,6 +25,7 @@ constexpr Nanos kCheckpointPause = seconds(30);
 constexpr Nanos kDocumentsWaitMax = seconds(10);
 constexpr Nanos kJobWaitMax = seconds(300);
 constexpr Nanos kShareRest = seconds(1);  // pause after a failure
+constexpr Nanos kOverfullWaitMax = seconds(30);
 constexpr Nanos kFinishTime = seconds(20);
 constexpr size_t kJobsMax = 16384;
 constexpr uint32_t kVictimsSeenMax = 512;  // of the next to be evicted
@@ -54,6 +55,12 @@ void SharedWriteBack::stop() {
 void SharedWriteBack::drain() {
   next_scanned_ = 0;
   kick();
+}
+
+void SharedWriteBack::drain(std::shared_ptr<PublishPass> pass) {
+  passes_.push_back(std::move(pass));
+  overfull_since_ = store_.loop->now();
+  drain();
 }
 
 void SharedWriteBack::finish() {
@@ -125,7 +132,9 @@ void SharedWriteBack::skip_old_jobs() {
     const Job& job = jobs_.front();
     const Nanos waited = store_.loop->now() - job.since;
     const bool has_lost_end = job.is_prompt && !exists(job.objects.front());
-    const bool is_old = waited > kJobWaitMax || (has_lost_end && waited > kPromptPause);
+    // A draining node gets no newer prompts that these would delay.
+    const bool is_late = waited > kJobWaitMax && !next_scanned_;
+    const bool is_old = is_late || (has_lost_end && waited > kPromptPause);
     if (!is_old && jobs_.size() <= kJobsMax) return;
     store_.metrics.shared.prompts_skipped.add();
     jobs_.pop_front();
@@ -137,6 +146,29 @@ void SharedWriteBack::skip_all() {
   jobs_.clear();
   current_.clear();
   stop();
+}
+
+void SharedWriteBack::follow_passes() {
+  std::erase_if(passes_, [](const auto& pass) { return pass->cancelled; });
+  if (passes_.empty()) return;
+  const bool has_work = next_scanned_ || running_files_ > 0;
+  if (!has_work) return end_passes(ok_status());
+  if (store_.shared->calls().fenced()) {
+    return end_passes(error(StatusCode::kUnavailable, "the shared tier does not answer"));
+  }
+  const Nanos now = store_.loop->now();
+  if (!store_.shared->is_overfull()) overfull_since_ = now;
+  if (now - overfull_since_ > kOverfullWaitMax) {
+    end_passes(error(StatusCode::kResourceExhausted,
+                     "the shared tier stays above its size: raise shared_bytes_max"));
+  }
+}
+
+void SharedWriteBack::end_passes(const Status& result) {
+  for (const std::shared_ptr<PublishPass>& pass : std::exchange(passes_, {})) {
+    pass->result = result;
+    pass->over = true;
+  }
 }
 
 // What is next.
@@ -166,6 +198,7 @@ void SharedWriteBack::step() {
   if (finish_by_ && !may_finish()) return skip_all();
   while (may_start() && find_work() && !store_.shared->is_overfull()) write_file();
   skip_old_jobs();
+  follow_passes();
   const bool is_done = jobs_.empty() && current_.empty();
   if (is_done && next_scanned_) return scan();
   if (is_done && finish_by_) stop();
@@ -325,8 +358,7 @@ void SharedWriteBack::write_file() {
   store_.shared_publisher->share_together(
       ids, [this, progress, bytes, began = store_.loop->now()](uint32_t id, const Status& result) {
         running_objects_.erase(id);
-        if (result.ok()) was_shared_[id] = true;
-        if (result.ok()) store_.metrics.shared.demotions.add();
+        if (result.ok()) object_published(id);
         const bool has_left_node =
             result.code() == StatusCode::kAborted || result.code() == StatusCode::kDataLoss;
         if (!has_left_node) progress->failure.update(result);
@@ -334,10 +366,17 @@ void SharedWriteBack::write_file() {
       });
 }
 
+void SharedWriteBack::object_published(uint32_t id) {
+  was_shared_[id] = true;
+  store_.metrics.shared.demotions.add();
+  for (const std::shared_ptr<PublishPass>& pass : passes_) ++pass->objects;
+}
+
 void SharedWriteBack::file_written(uint64_t bytes, Nanos began, const Status& result) {
   --running_files_;
   window_.end(bytes, store_.loop->now() - began);
   if (result.ok()) return kick();
+  end_passes(result);
   store_.metrics.shared.prompts_skipped.add();
   current_.clear();
   rests_until_ = store_.loop->now() + kShareRest;

@@ -8,6 +8,7 @@
 #pragma once
 #include <cstdint>
 #include <deque>
+#include <memory>
 #include <optional>
 #include <unordered_set>
 #include <vector>
@@ -18,6 +19,7 @@
 #include "storage/catalog/store_parts.h"
 #include "storage/publishing/growing_prompts.h"
 #include "storage/shared/transfer_window.h"
+#include "storage/types/admin_jobs.h"
 
 namespace terrace {
 
@@ -28,6 +30,8 @@ class SharedWriteBack final : public CatalogObserver {
   void start();
   /// Publishes all objects that the tier lacks, because the node is about to leave its cluster.
   void drain();
+  /// As drain(), and reports to `pass`. The first failure ends the pass, but not the publishing.
+  void drain(std::shared_ptr<PublishPass> pass);
   /// For closing the store. Publishes the prompts that wait, and without NVMe all other objects. It
   /// gives up after a failure, and begins no file after 20 s.
   void finish();
@@ -53,6 +57,8 @@ class SharedWriteBack final : public CatalogObserver {
   void take_paused(bool all);
   void skip_old_jobs();
   void skip_all();
+  void follow_passes();
+  void end_passes(const Status& result);
   bool may_start();
   bool may_finish();
   /// Fills `current_`. False: there is no work.
@@ -67,6 +73,7 @@ class SharedWriteBack final : public CatalogObserver {
   void add_prompt(uint32_t end);
   uint64_t file_bytes_max() const;
   void write_file();
+  void object_published(uint32_t id);
   void file_written(uint64_t bytes, Nanos began, const Status& result);
 
   StoreParts& store_;
@@ -84,6 +91,8 @@ class SharedWriteBack final : public CatalogObserver {
   uint32_t running_files_ = 0;
   TransferWindow window_;
   std::optional<uint32_t> next_scanned_;  // nullopt: the node does not drain
+  std::vector<std::shared_ptr<PublishPass>> passes_;
+  Nanos overfull_since_{0};  // while there are passes
   std::optional<Nanos> finish_by_;
   Nanos next_pause_check_{0};
   Nanos rests_until_{0};

@@ -40,6 +40,15 @@ struct IndexPass : std::enable_shared_from_this<IndexPass> {
   uint32_t running = 0;
 };
 
+/// Publishes the objects that the shared tier lacks.
+struct PublishPass {
+  bool cancelled = false;  // set by the administrator; the node goes on publishing
+  uint64_t objects = 0;    // published so far
+  /// Valid once `over`: why the shared tier may still lack some objects.
+  Status result;
+  bool over = false;
+};
+
 /// Writes objects that only DRAM has to NVMe.
 struct DrainPass : IndexPass {
   static constexpr uint32_t kRunningMax = 32;

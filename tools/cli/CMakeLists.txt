@@ -33,8 +33,8 @@ terrace_binary(terrace
   COLD_SOURCES main.cc
           cluster/certificates.cc cluster/cluster.cc cluster/cluster_folder.cc
           cluster/controller_calls.cc cluster/drain.cc
-          cluster/host_files.cc cluster/hosts.cc cluster/init.cc cluster/status.cc
-          cluster/tenant.cc cluster/tenant_question.cc cluster/token.cc
+          cluster/host_files.cc cluster/hosts.cc cluster/init.cc cluster/publish_all.cc
+          cluster/status.cc cluster/tenant.cc cluster/tenant_question.cc cluster/token.cc
           fleet/activity.cc fleet/events.cc fleet/http_server.cc fleet/locate.cc fleet/locator.cc
           fleet/top.cc
           node/controller.cc node/doctor.cc node/fsck.cc node/machine_checks.cc node/node.cc node/tier.cc

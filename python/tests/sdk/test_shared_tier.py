@@ -97,6 +97,51 @@ def test_a_draining_node_publishes_objects_of_no_prompt(medium):
             assert fetched == names
 
 
+def test_the_last_node_drains_into_the_tier(medium, tmp_path_factory):
+    drive = "--data-directory", str(tmp_path_factory.mktemp("node")), "--nvme-bytes", "256MiB"
+    # They take more than one step of the node's scan.
+    batches = [[b"%d %d" % (batch, number) for number in range(500)] for batch in range(20)]
+    with Cluster() as cluster:
+        node = cluster.add(*options_of(medium), *drive, "--dram-bytes", "256MiB")
+        cluster.client()
+        with terrace.Client(node.endpoint) as client:
+            files = client.namespace("files", FINGERPRINT)
+            for names in batches:
+                files.put(files.raw_keys(names), names).wait().check()
+        assert count(node, "publishes") == 0
+        report = cluster.terrace("cluster", "drain", "n0")
+        assert report["ok"], report
+        assert "error" not in report["shared_tier"]
+        assert count(node, "publishes") == sum(map(len, batches))
+        assert cluster.terrace("cluster", "remove", "n0")["ok"]
+        node.stop()
+    with LocalNode(*options_of(medium)) as new, terrace.Client(new.endpoint) as client:
+        files = client.namespace("files", FINGERPRINT)
+        for keys in map(files.raw_keys, batches):
+            until(lambda keys=keys: not any(files.lookup(keys).wait().codes), "it finds all")
+
+
+@pytest.mark.parametrize("is_last", [True, False])
+def test_a_drain_reports_a_tier_that_refuses_its_files(medium, is_last):
+    with Cluster() as cluster:
+        node = cluster.add(*options_of(medium))
+        if not is_last:
+            cluster.add()
+        cluster.client()
+        with terrace.Client(node.endpoint) as client:
+            files = client.namespace("files", FINGERPRINT)
+            files.put(files.raw_keys([b"name"]), [b"value"]).wait().check()
+        unmounted = medium.path.with_name("unmounted")
+        medium.path.rename(unmounted)
+        medium.path.touch()
+        report = cluster.terrace("cluster", "drain", "n0")
+        assert (report["ok"], "error" in report["shared_tier"]) == (not is_last, True), report
+        medium.path.unlink()
+        unmounted.rename(medium.path)
+        assert "error" not in cluster.terrace("cluster", "drain", "n0")["shared_tier"]
+        assert count(node, "publishes") == 1
+
+
 def test_a_prefetch_teaches_the_client_the_speed_of_the_tier(medium):
     names = [b"%d" % number for number in range(32)]
     with LocalNode(*options_of(medium)) as node, terrace.Client(node.endpoint) as client:

@@ -108,6 +108,10 @@ class TierService final : public proto::TierAdmin::Service {
                          grpc::ServerWriter<proto::DrainDramProgress>* writer) override {
     return to_grpc(drain_dram(*call, writer));
   }
+  grpc::Status PublishAll(grpc::ServerContext* call, const proto::PublishAllRequest*,
+                          grpc::ServerWriter<proto::PublishAllProgress>* writer) override {
+    return to_grpc(publish_all(*call, writer));
+  }
   grpc::Status DrainDevice(grpc::ServerContext* call, const proto::DrainDeviceRequest* request,
                            proto::DrainDeviceReply* reply) override {
     return to_grpc(drain_device(*call, *request, reply));
@@ -314,6 +318,13 @@ class TierService final : public proto::TierAdmin::Service {
       now.set_failed(pass->failed);
       return now;
     });
+  }
+
+  Status publish_all(const grpc::ServerContext& call,
+                     grpc::ServerWriter<proto::PublishAllProgress>* writer) const {
+    TERRACE_RETURN_IF_ERROR(authenticate_admin(*context_, call));
+    const auto pass = std::make_shared<PublishPass>();
+    return run(call, writer, pass, &StoreAdmin::publish, &publish_progress);
   }
 
   Status drain_device(const grpc::ServerContext& call, const proto::DrainDeviceRequest& request,

@@ -109,6 +109,15 @@ proto::VerifyProgress verify_progress(const VerifyPass& pass) {
   return out;
 }
 
+proto::PublishAllProgress publish_progress(const PublishPass& pass) {
+  proto::PublishAllProgress out;
+  out.set_published(pass.objects);
+  out.set_code(static_cast<int32_t>(pass.result.code()));
+  out.set_message(pass.result.message());
+  out.set_over(pass.over);
+  return out;
+}
+
 proto::ResizeProgress resize_progress(const ResizePass& pass) {
   proto::ResizeProgress out;
   out.set_target(pass.target);

@@ -75,6 +75,7 @@ class AdminTest : public ::testing::Test {
     verify.set_tier("dram");
     expect("Verify", ask(&Stub::Verify, tenant, verify));
     expect("DrainDram", ask(&Stub::DrainDram, tenant, proto::DrainDramRequest()));
+    expect("PublishAll", ask(&Stub::PublishAll, tenant, proto::PublishAllRequest()));
     expect("DrainDevice", ask(&Stub::DrainDevice, tenant, proto::DrainDeviceRequest()));
     expect("EmptyDevice", ask(&Stub::EmptyDevice, tenant, proto::EmptyDeviceRequest()));
     expect("TrimDevices", ask(&Stub::TrimDevices, tenant, proto::TrimDevicesRequest()));

@@ -1,5 +1,5 @@
-// `terrace cluster drain` hands the objects of a member to the others, and `terrace cluster remove`
-// takes a member out of the cluster.
+// `terrace cluster drain` hands the objects of a member to the others and to the shared tier, and
+// `terrace cluster remove` takes a member out of the cluster.
 #include <algorithm>
 #include <cstdio>
 #include <map>
@@ -14,6 +14,7 @@
 #include "tools/cli/cluster/cluster_commands.h"
 #include "tools/cli/cluster/controller_calls.h"
 #include "tools/cli/cluster/hosts.h"
+#include "tools/cli/cluster/publish_all.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/node_round.h"
 #include "tools/cli/output.h"
@@ -33,6 +34,11 @@ struct MemberArguments {
   ControllerArguments controller;
   bool undo = false;
   bool force = false;
+};
+
+struct DrainTargets {
+  bool other_nodes = false;
+  bool shared_tier = false;
 };
 
 /// The member that a command is about, and the way to change its state.
@@ -88,19 +94,11 @@ StatusOr<proto::ListNamespacesReply> namespaces_at(const Globals& globals, const
   return admin_call<proto::Admin>(globals, node, request, &proto::Admin::Stub::ListNamespaces);
 }
 
-/// Refuses a drain that would leave objects behind, before it changes the member's state.
-Status check_drain(const Globals& globals, const ChosenMember& chosen) {
-  const ClusterMember& leaving = chosen.member;
-  const auto takes_over = [&leaving](const ClusterMember& member) {
-    return member.state == NodeState::up && member.name != leaving.name;
-  };
+/// Checks that the command can reach all objects of the member.
+Status check_source(const Globals& globals, const ClusterMember& leaving) {
   if (leaving.state == NodeState::gone) {
     return error(StatusCode::kFailedPrecondition,
                  "node " + leaving.name + " is gone: it joins again when it restarts");
-  }
-  if (!std::ranges::any_of(chosen.known.view.members, takes_over)) {
-    return error(StatusCode::kFailedPrecondition,
-                 "no other node is up that could take the objects of " + leaving.name);
   }
   // With the token of one tenant, the node would list that tenant's namespaces as if they were all.
   Status asked = namespaces_at(globals, leaving.endpoint, "any other tenant").status();
@@ -114,6 +112,22 @@ Status check_drain(const Globals& globals, const ChosenMember& chosen) {
   }
   return error(asked.code(),
                asked.message() + "; `terrace cluster remove` takes a dead node out of the cluster");
+}
+
+/// Refuses a drain that would leave objects behind, before it changes the member's state.
+StatusOr<DrainTargets> targets_of(const Globals& globals, const ChosenMember& chosen) {
+  const ClusterMember& leaving = chosen.member;
+  const auto takes_over = [&leaving](const ClusterMember& member) {
+    return member.state == NodeState::up && member.name != leaving.name;
+  };
+  TERRACE_RETURN_IF_ERROR(check_source(globals, leaving));
+  DrainTargets targets;
+  targets.other_nodes = std::ranges::any_of(chosen.known.view.members, takes_over);
+  TERRACE_ASSIGN_OR_RETURN(targets.shared_tier, has_shared_tier(globals, leaving.endpoint));
+  if (targets.other_nodes || targets.shared_tier) return targets;
+  return error(StatusCode::kFailedPrecondition,
+               "no other node is up that could take the objects of " + leaving.name +
+                   ", and it has no shared tier");
 }
 
 /// Waits until clients have the view, so that they store nothing on the node behind the copies. A
@@ -212,14 +226,13 @@ StatusOr<CopyResult> hand_over_tenant(Globals globals, const ClusterMember& memb
   return result;
 }
 
-int hand_over_all(const Globals& globals, const ClusterMember& member) {
-  const auto listed = namespaces_at(globals, member.endpoint, "");
-  if (!listed.ok()) return report_failure(globals, "cluster drain", listed.status());
+/// Returns whether no object has failed. Appends each tenant's result to `tenants`.
+StatusOr<bool> hand_over_all(const Globals& globals, const ClusterMember& member, Json* tenants) {
+  TERRACE_ASSIGN_OR_RETURN(const auto listed, namespaces_at(globals, member.endpoint, ""));
   std::map<std::string, std::vector<ListedNamespace>> by_tenant;
-  for (const ListedNamespace& ns : listed->namespaces()) {
+  for (const ListedNamespace& ns : listed.namespaces()) {
     if (ns.objects() > 0) by_tenant[ns.tenant()].push_back(ns);
   }
-  Json tenants = Json::array();
   bool complete = true;
   for (const auto& [tenant, namespaces] : by_tenant) {
     const StatusOr<CopyResult> tried = hand_over_tenant(globals, member, namespaces);
@@ -230,7 +243,7 @@ int hand_over_all(const Globals& globals, const ClusterMember& member) {
                   {"bytes", result.bytes}, {"present", result.present},
                   {"left", result.left},   {"failed", result.failed}};
     if (!result.status.ok()) entry["error"] = json_of(result.status);
-    tenants.push_back(entry);
+    tenants->push_back(entry);
     if (globals.json) continue;
     std::printf("tenant %s: %s objects copied (%s), %s were there already, %s failed\n",
                 shown_name(tenant).c_str(), human_count(result.copied).c_str(),
@@ -242,12 +255,44 @@ int hand_over_all(const Globals& globals, const ClusterMember& member) {
     }
     if (!result.status.ok()) std::printf("  %s\n", printable(result.status.to_string()).c_str());
   }
+  return complete;
+}
+
+/// Returns whether the shared tier has all objects. Writes the result to `entry`.
+bool publish_rest(const Globals& globals, const ClusterMember& member, Json* entry) {
+  const PublishResult result = publish_all(globals, member.endpoint);
+  *entry = {{"published", result.objects}};
+  if (!result.status.ok()) (*entry)["error"] = json_of(result.status);
+  if (globals.json) return result.status.ok();
+  if (result.status.ok()) {
+    std::printf("the shared tier has the node's objects\n");
+  } else {
+    std::printf("the shared tier may lack objects: %s\n",
+                printable(result.status.to_string()).c_str());
+  }
+  return result.status.ok();
+}
+
+/// The shared tier decides the result only if no other node takes the objects.
+int drain_to(const Globals& globals, const ClusterMember& member, const DrainTargets& targets) {
+  Json report = {{"command", "cluster drain"},
+                 {"ok", false},
+                 {"node_id", member.name},
+                 {"state", name_of(NodeState::draining)},
+                 {"tenants", Json::array()}};
+  bool complete = false;
+  if (targets.other_nodes) {
+    const StatusOr<bool> copied = hand_over_all(globals, member, &report["tenants"]);
+    if (!copied.ok()) return report_failure(globals, "cluster drain", copied.status());
+    complete = *copied;
+  }
+  if (targets.shared_tier) {
+    const bool published = publish_rest(globals, member, &report["shared_tier"]);
+    if (!targets.other_nodes) complete = published;
+  }
+  report["ok"] = complete;
   if (globals.json) {
-    print_json({{"command", "cluster drain"},
-                {"ok", complete},
-                {"node_id", member.name},
-                {"state", name_of(NodeState::draining)},
-                {"tenants", tenants}});
+    print_json(report);
   } else {
     std::printf("%s %s\n", shown_name(member.name).c_str(),
                 complete ? "is drained: restart it, remove it, or take it back with --undo"
@@ -277,8 +322,8 @@ int run_cluster_drain(const MemberArguments& arguments, const Globals& globals) 
   if (arguments.undo) {
     return change_state(globals, "cluster drain", *chosen, NodeState::up, "gets new prompts again");
   }
-  const Status possible = check_drain(globals, *chosen);
-  if (!possible.ok()) return report_failure(globals, "cluster drain", possible);
+  const StatusOr<DrainTargets> targets = targets_of(globals, *chosen);
+  if (!targets.ok()) return report_failure(globals, "cluster drain", targets.status());
   const StatusOr<LeaderAnswer> changed = chosen->set_state(NodeState::draining);
   if (!changed.ok()) return report_failure(globals, "cluster drain", changed.status());
   if (!globals.json) {
@@ -286,7 +331,7 @@ int run_cluster_drain(const MemberArguments& arguments, const Globals& globals) 
     std::fflush(stdout);
   }
   await_view(globals, changed->view);
-  return hand_over_all(globals, chosen->member);
+  return drain_to(globals, chosen->member, *targets);
 }
 
 void mention_controller(const ChosenMember& chosen) {
@@ -331,10 +376,11 @@ void add_cluster_drain(Command cluster, Invocation* invocation) {
       cluster, "drain", "Give a node no new prompts, and copy its objects to the others",
       arguments.get());
   command.add_flag("--undo", &arguments->undo, "Give the node new prompts again");
-  command.footer(
-      examples("  terrace cluster drain cache-2\n"
-               "  terrace cluster drain cache-2 --undo\n"
-               "Exit code 1: some objects were not copied.\n"));
+  command.footer(examples(
+      "  terrace cluster drain cache-2\n"
+      "  terrace cluster drain cache-2 --undo\n"
+      "A node with a shared tier also publishes its objects there, so it may be the last.\n"
+      "Exit code 1: some objects were not copied.\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {
       return run_cluster_drain(*arguments, globals);
