@@ -72,7 +72,7 @@ terrace_library(storage_policy
           policy/learned/learned_parameters.cc policy/learned/popularity_model.cc
           policy/learned/ratio_curve.cc policy/learned/request_features.cc
           policy/learned/return_model.cc policy/learned/reuse_learner.cc
-          policy/guard/policy_guard.cc policy/guard/shadow_caches.cc
+          policy/guard/name_table.cc policy/guard/policy_guard.cc policy/guard/shadow_caches.cc
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
           policy/prefix_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
@@ -88,7 +88,7 @@ terrace_test(policy/learned/popularity_model_test OPTIMIZED DEPS terrace::storag
              LABELS one_thread)
 terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::tier_sim LABELS extended)
 terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
-foreach(test guard/shadow_feed_test prompt_units_test whole_prompts_test
+foreach(test guard/name_table_test guard/shadow_feed_test prompt_units_test whole_prompts_test
              learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test
              value_policy_stats_test value_policy_test write_budget_test)
   terrace_test(policy/${test} DEPS terrace::storage_policy LABELS one_thread)

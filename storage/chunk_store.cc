@@ -50,6 +50,9 @@ Pin& Pin::operator=(Pin&& other) noexcept {
 Pin::~Pin() {
   if (catalog_ != nullptr) catalog_->unpin(entry_);
 }
+void Pin::will_end() const {
+  if (catalog_ != nullptr) catalog_->will_change_hold(entry_);
+}
 
 StatusOr<std::unique_ptr<ChunkStore>> ChunkStore::open(const StoreConfig& config, Loop* loop,
                                                        std::vector<NvmeDevice> devices,
@@ -176,9 +179,7 @@ void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const
 void ChunkStore::will_pin(NamespaceId ns, std::span<const ChunkKey> keys) const {
   for (const ChunkKey& key : keys) {
     const uint32_t id = store_.index.find(ns, key);
-    if (id == kNoEntry || store_.dram_copy(id) == nullptr) continue;
-    const auto* const copy = reinterpret_cast<const std::byte*>(store_.dram_copy(id).get());
-    for (size_t at = 0; at < sizeof(ArenaSpace); at += 64) prefetch_line(copy + at);
+    if (id != kNoEntry) store_.catalog->will_change_hold(id);
   }
 }
 
@@ -244,6 +245,7 @@ ShadowGains ChunkStore::requested(const PromptUse& prompt, size_t found) {
   std::vector<uint32_t> objects;
   if (prompt.whole) {
     objects.reserve(prompt.names.size());
+    store_.index.prefetch(prompt.names);
     for (const uint64_t name : prompt.names) objects.push_back(store_.index.find_by_name(name));
   }
   PromptUse with_objects = prompt;

@@ -63,6 +63,8 @@ class Pin {
   Pin& operator=(Pin&& other) noexcept;
   ~Pin();
   explicit operator bool() const { return catalog_ != nullptr; }
+  /// A hint that its destruction follows. The cache misses of many pins then overlap.
+  void will_end() const;
 
  private:
   friend class ChunkStore;

@@ -139,6 +139,10 @@ void ObjectCatalog::set_copy(uint32_t id, bool copy) {
   store_.policy->reweigh(id, copy ? kCopyWeight : 1 / kCopyWeight);
 }
 
+void ObjectCatalog::will_change_hold(uint32_t id) const {
+  if (const auto& copy = store_.dram_copies.of(index_[id])) copy->will_set_hold();
+}
+
 void ObjectCatalog::unpin(uint32_t id) {
   IndexEntry& entry = index_[id];
   TERRACE_CHECK(entry.pins > 0);

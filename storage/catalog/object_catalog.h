@@ -61,6 +61,8 @@ class ObjectCatalog {
     if (index_[id].pins++ == 0) update_hold(id);
   }
   void unpin(uint32_t id);
+  /// A hint that pin() or unpin() follows.
+  void will_change_hold(uint32_t id) const;
 
   // Prefixes and pairs.
 

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/clock.h"
+#include "base/system/prefetch.h"
 #include "storage/allocator/extent_map.h"
 #include "storage/dram/hold_queue.h"
 #include "storage/types/tenant_domain.h"
@@ -55,6 +56,11 @@ class ArenaSpace {
   enum class Hold : uint8_t { none, in_use, pinned };
   /// A new space is in use.
   void set_hold(Hold hold);
+  /// A hint that set_hold() follows.
+  void will_set_hold() const {
+    prefetch_line(&arena_);
+    prefetch_line(&waits_at_);
+  }
   /// The index entry whose DRAM copy this is; kNoEntry (storage/index/index.h) if there is none.
   uint32_t entry() const { return entry_; }
   void set_entry(uint32_t entry) { entry_ = entry; }

@@ -11,6 +11,11 @@
 namespace terrace {
 namespace {
 const uint64_t kOtherPartMask = other_part_name(0);
+constexpr size_t kPrefetchedTogether = 128;
+
+uint64_t name_in_index(const IndexEntry& entry) {
+  return block_name(entry.ns, entry.key);
+}
 }  // namespace
 
 uint64_t Index::hash_of(NamespaceId ns, const ChunkKey& key) {
@@ -54,35 +59,44 @@ uint32_t Index::find(NamespaceId ns, const ChunkKey& key) const {
 uint32_t Index::find_by_name(uint64_t name) const {
   if (buckets_used_ == 0) return kNoEntry;
   uint32_t id = buckets_[bucket_of(hash_of(name))] - 1;
-  while (id != kNoEntry && block_name(entries_[id].ns, entries_[id].key) != name) {
+  while (id != kNoEntry && name_in_index(entries_[id]) != name) {
     id = entries_[id].chain;
   }
   return id;
 }
 
 void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  std::array<uint64_t, kPrefetchedTogether> names{};
+  for (size_t first = 0; first < keys.size(); first += names.size()) {
+    const size_t count = std::min(names.size(), keys.size() - first);
+    for (size_t i = 0; i < count; ++i) names[i] = block_name(ns, keys[first + i]);
+    prefetch(std::span(names).first(count));
+  }
+}
+
+void Index::prefetch(std::span<const uint64_t> names) const {
   if (buckets_used_ == 0) return;
   struct Walk {
-    const ChunkKey* key;
+    uint64_t name;
     uint32_t at;  // a bucket at first, then an entry of its chain
   };
-  std::array<Walk, 128> walks{};
-  for (size_t first = 0; first < keys.size(); first += walks.size()) {
-    size_t count = std::min(walks.size(), keys.size() - first);
+  std::array<Walk, kPrefetchedTogether> walks{};
+  for (size_t first = 0; first < names.size(); first += walks.size()) {
+    size_t count = std::min(walks.size(), names.size() - first);
     for (size_t i = 0; i < count; ++i) {
-      walks[i] = {&keys[first + i], bucket_of(hash_of(ns, keys[first + i]))};
+      walks[i] = {names[first + i], bucket_of(hash_of(names[first + i]))};
       prefetch_line(&buckets_[walks[i].at]);
     }
     // Each pass takes all chains one step further, until they reach their keys.
     for (bool in_bucket = true; count > 0; in_bucket = false) {
       for (const Walk walk : std::span(walks).first(std::exchange(count, 0))) {
-        if (!in_bucket && entries_[walk.at].key == *walk.key) continue;
+        if (!in_bucket && name_in_index(entries_[walk.at]) == walk.name) continue;
         const uint32_t id = in_bucket ? buckets_[walk.at] - 1 : entries_[walk.at].chain;
         if (id == kNoEntry) continue;
         const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
         prefetch_line(entry);
         prefetch_line(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
-        walks[count++] = {walk.key, id};
+        walks[count++] = {walk.name, id};
       }
     }
   }

@@ -82,6 +82,8 @@ class Index {
   /// Loads what find() will read for these keys into the CPU's cache. The cache misses of all keys
   /// then overlap.
   void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const;
+  /// The same for find_by_name().
+  void prefetch(std::span<const uint64_t> names) const;
   /// Adds a new entry with this name. The name must not be in the index.
   uint32_t insert(NamespaceId ns, const ChunkKey& key);
   /// Removes the entry from the hash table. The entry stays valid until release().

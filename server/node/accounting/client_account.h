@@ -56,8 +56,8 @@ class ClientAccount {
     count(ns, usable, blocks - usable);
   }
   void prompt_hit(const HitQualities& hits);
-  /// The key with this ChunkKeyHash is a usable one of that prompt.
-  void will_load(NamespaceId ns, uint64_t key) { prompt_keys_->add(ns, key); }
+  /// The keys with these values of ChunkKeyHash are usable ones of that prompt.
+  void will_load(NamespaceId ns, std::span<const uint64_t> keys) { prompt_keys_->add(ns, keys); }
   /// A fetch or view gave the client an object.
   void served(const AskedNamespace& ns, const ChunkKey& key, const ServedObject& object);
   /// The same for an object whose request another node has counted.

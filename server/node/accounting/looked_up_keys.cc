@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "base/system/prefetch.h"
+
 namespace terrace {
 namespace {
 
@@ -25,6 +27,15 @@ void LookedUpKeys::add(NamespaceId ns, uint64_t key_hash) {
   auto* const former = std::find(tags.begin(), tags.end() - 1, place.tag);
   std::copy_backward(tags.begin(), former, former + 1);
   tags.front() = place.tag;
+}
+
+void LookedUpKeys::add(NamespaceId ns, std::span<const uint64_t> key_hashes) {
+  constexpr size_t kAhead = 16;  // keys whose cache misses overlap
+  sets_.grow_to(static_cast<uint32_t>(set_count_));
+  for (size_t i = 0; i < key_hashes.size() + kAhead; ++i) {
+    if (i < key_hashes.size()) prefetch_line(&sets_[place_of(ns, key_hashes[i], set_count_).set]);
+    if (i >= kAhead) add(ns, key_hashes[i - kAhead]);
+  }
 }
 
 bool LookedUpKeys::contains(NamespaceId ns, const ChunkKey& key) const {

@@ -4,6 +4,7 @@
 #pragma once
 #include <array>
 #include <cstdint>
+#include <span>
 
 #include "base/chunk_key.h"
 #include "base/chunked_array.h"
@@ -16,6 +17,8 @@ class LookedUpKeys {
   explicit LookedUpKeys(size_t keys = 4096) : set_count_(keys / 16) {}
   void add(NamespaceId ns, const ChunkKey& key) { add(ns, ChunkKeyHash()(key)); }
   void add(NamespaceId ns, uint64_t key_hash);
+  /// The same for many keys, and faster.
+  void add(NamespaceId ns, std::span<const uint64_t> key_hashes);
   bool contains(NamespaceId ns, const ChunkKey& key) const;
   void remove(NamespaceId ns, const ChunkKey& key);
 

@@ -125,12 +125,11 @@ Status prompt_used(const proto::PromptUsed& message, const ChunkTokens& tokens_o
     // One more, because the last object of a part may end before the last block does.
     const size_t usable =
         objects_within(prompt.found.usable, blocks, objects) + (objects != blocks ? 1 : 0);
-    for (size_t i = 0; i < objects; ++i) {
-      uint64_t key = 0;
-      std::memcpy(&key, part.names().data() + i * kNameBytes, kNameBytes);
-      names.push_back(block_name(ns, key));
-      if (i < usable) account->will_load(ns, key);
-    }
+    names.resize(names.size() + objects);
+    const std::span<uint64_t> own = std::span(names).last(objects);
+    std::memcpy(own.data(), part.names().data(), own.size_bytes());
+    account->will_load(ns, own.first(std::min(usable, objects)));
+    for (uint64_t& key : own) key = block_name(ns, key);
   }
   count_prompt(message, *tokens, names.size(), account);
   prompt.use.names = names;

@@ -33,6 +33,7 @@ void LeaseTable::release(uint64_t lease) {
   held_->sub();
   loop_->disarm(&gone->timer);
   pins_ -= gone->pins.size();
+  for (const Pin& pin : gone->pins) pin.will_end();
   gone->pins.clear();
   loop_->defer([gone] {});
 }

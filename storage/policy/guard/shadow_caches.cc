@@ -11,9 +11,18 @@ void ShadowCaches::resize(uint64_t bytes) {
   lru_.resize(bytes);
 }
 
+void ShadowCaches::will_use(std::span<const uint64_t> names) const {
+  for (const uint64_t name : names) {
+    if (!lru_.follows(name)) continue;
+    lru_.will_use(name);
+    if (learned_ != nullptr) learned_->will_use(name);
+  }
+}
+
 SampledHits ShadowCaches::used(std::span<const uint64_t> names, size_t found, size_t usable,
                                bool own_gap) {
   SampledHits hits;
+  will_use(names);
   names_.clear();
   no_hits_.clear();
   for (size_t i = names.size(); i-- > 0;) {  // so that a prompt loses its end first

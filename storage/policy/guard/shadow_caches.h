@@ -44,6 +44,9 @@ class ShadowCaches {
   uint64_t one_in() const { return lru_.one_in(); }
 
  private:
+  /// Lets the cache misses of all these objects overlap.
+  void will_use(std::span<const uint64_t> names) const;
+
   ShadowLru lru_;
   std::unique_ptr<ShadowLearned> learned_;
   std::vector<uint64_t> names_;    // of the current request, in the sample

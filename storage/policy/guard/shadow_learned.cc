@@ -4,9 +4,13 @@
 
 namespace terrace {
 namespace {
-constexpr size_t kObjectsMax = 8192;     // only a cache with many small objects reaches it
+constexpr uint32_t kObjectsMax = 8192;   // only a cache with many small objects reaches it
 constexpr size_t kObjectsPerVictim = 8;  // that a scan rates for each victim that it finds
 }  // namespace
+
+/// A new object enters before the victims leave.
+ShadowLearned::ShadowLearned(ReuseLearner* learner)
+    : learner_(learner), policy_(learner), ids_(kObjectsMax + 1) {}
 
 Nanos ShadowLearned::now() const {
   return std::chrono::round<Nanos>(std::chrono::duration<double>(learner_->now_s()));
@@ -16,25 +20,26 @@ uint32_t ShadowLearned::used(std::span<const uint64_t> names) {
   const Nanos time = now();
   uint32_t usable = 0;
   for (const uint64_t name : names) {
-    const auto found = ids_.find(name);
-    if (found == ids_.end()) {
+    const uint32_t id = ids_.find(name);
+    if (id == NameTable::kNoItem) {
       usable = 0;  // those after it, which came first, are useless
       continue;
     }
     ++usable;
-    policy_.used(found->second, time);
-    items_[found->second].victim = false;
+    policy_.used(id, time);
+    items_[id].victim = false;
   }
   return usable;
 }
 
 void ShadowLearned::stored(uint64_t name, uint64_t bytes, uint64_t limit) {
-  if (ids_.contains(name) || !learner_->outlook(name, 0).known()) return;
+  if (ids_.find(name) != NameTable::kNoItem || !learner_->outlook(name, 0).known()) return;
   if (free_ids_.empty()) {
     free_ids_.push_back(static_cast<uint32_t>(items_.size()));
     items_.emplace_back();
   }
-  const uint32_t id = ids_[name] = free_ids_.back();
+  const uint32_t id = free_ids_.back();
+  ids_.add(name, id);
   free_ids_.pop_back();
   items_[id] = {name, bytes, true};
   bytes_ += bytes;
@@ -65,9 +70,9 @@ uint32_t ShadowLearned::next_victim(Nanos time) {
 }
 
 void ShadowLearned::removed(uint64_t name) {
-  const auto found = ids_.extract(name);
-  if (found.empty()) return;
-  const uint32_t id = found.mapped();
+  const uint32_t id = ids_.find(name);
+  if (id == NameTable::kNoItem) return;
+  ids_.remove(name);
   policy_.forgotten(id);
   bytes_ -= items_[id].bytes;
   items_[id] = {};

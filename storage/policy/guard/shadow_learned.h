@@ -5,16 +5,18 @@
 #include <cstdint>
 #include <functional>
 #include <span>
-#include <unordered_map>
 #include <vector>
 
+#include "storage/policy/guard/name_table.h"
 #include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 
 class ShadowLearned {
  public:
-  explicit ShadowLearned(ReuseLearner* learner) : learner_(learner), policy_(learner) {}
+  explicit ShadowLearned(ReuseLearner* learner);
+  /// A hint that used() follows for this object.
+  void will_use(uint64_t name) const { ids_.will_find(name); }
   /// A request uses these objects, the last one of its prompt first, and the learner knows of it.
   /// Returns how many of them the cache has, with all before them.
   uint32_t used(std::span<const uint64_t> names);
@@ -39,7 +41,7 @@ class ShadowLearned {
   std::vector<Item> items_;  // by id
   std::vector<uint32_t> free_ids_;
   std::vector<std::pair<double, uint32_t>> victims_;  // values and ids, the lowest value last
-  std::unordered_map<uint64_t, uint32_t> ids_;        // by name
+  NameTable ids_;
   uint64_t bytes_ = 0;
 };
 }  // namespace terrace

@@ -6,7 +6,7 @@ namespace {
 constexpr uint64_t kOneInMost = uint64_t{1} << 32;
 }  // namespace
 
-ShadowLru::ShadowLru(uint32_t objects_max) : items_(objects_max + 2), buckets_(objects_max) {
+ShadowLru::ShadowLru(uint32_t objects_max) : items_(objects_max + 2), by_name_(objects_max) {
   items_[kFar].older = items_[kFar].younger = kFar;
   for (auto item = static_cast<uint32_t>(items_.size() - 1); item > kFar; --item) {
     items_[item].next = free_;
@@ -40,10 +40,7 @@ void ShadowLru::stored(uint64_t name, uint64_t bytes) {
   items_[item].name = name;
   items_[item].bytes = bytes;
   items_[item].held = false;
-  uint32_t& first = bucket_of(name);
-  items_[item].next = first;
-  first = item;
-  ++size_;
+  by_name_.add(name, item);
   link(item, kNear);
   keep_size();
 }
@@ -56,10 +53,9 @@ void ShadowLru::removed(uint64_t name) {
   if (const uint32_t item = find(name); item != 0) drop(item);
 }
 
-uint32_t ShadowLru::find(uint64_t name) {
-  uint32_t item = bucket_of(name);
-  while (item != 0 && items_[item].name != name) item = items_[item].next;
-  return item;
+uint32_t ShadowLru::find(uint64_t name) const {
+  const uint32_t item = by_name_.find(name);
+  return item == NameTable::kNoItem ? 0 : item;
 }
 
 /// Adds the item as the youngest of the segment.
@@ -82,12 +78,9 @@ void ShadowLru::unlink(uint32_t item) {
 
 void ShadowLru::drop(uint32_t item) {
   unlink(item);
-  uint32_t* at = &bucket_of(items_[item].name);
-  while (*at != item) at = &items_[*at].next;
-  *at = items_[item].next;
+  by_name_.remove(items_[item].name);
   items_[item].next = free_;
   free_ = item;
-  --size_;
 }
 
 /// What does not fit into the cache is still in the one of twice the size.
