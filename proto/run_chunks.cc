@@ -3,8 +3,8 @@
 #include <string>
 
 #include "base/bytes.h"
-#include "base/identity.h"
 #include "base/limits.h"
+#include "base/raw_key.h"
 #include "proto/data.pb.h"
 #include "proto/message_kind.h"
 
@@ -40,10 +40,6 @@ StatusOr<std::vector<ChunkKey>> keys_of_run(const proto::ChunksBehindRuns& messa
     return malformed_chunks("the salt has more than " + std::to_string(kRawKeyBytesMax) + " bytes");
   }
   TERRACE_ASSIGN_OR_RETURN(const auto names, names_of_run(message, run));
-  KeyParts parts;
-  parts.fingerprint = fingerprint[0];
-  parts.salt = message.salt();
-  parts.kind = KeyKind::raw;
   std::vector<ChunkKey> keys;
   for (ByteReader in(message.suffixes()); in.left() > 0;) {
     const std::string_view suffix = in.text(kRawKeyBytesMax);
@@ -53,8 +49,7 @@ StatusOr<std::vector<ChunkKey>> keys_of_run(const proto::ChunksBehindRuns& messa
     }
     for (const std::string_view name : names) {
       const std::string raw_key = std::string(name).append(suffix);
-      parts.extra = raw_key;
-      keys.push_back(key_of(parts));
+      keys.push_back(raw_key_of(fingerprint[0], message.salt(), raw_key));
     }
   }
   return keys;

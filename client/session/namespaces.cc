@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/limits.h"
+#include "base/raw_key.h"
 #include "client/coded/planes.h"
 
 namespace terrace {
@@ -62,12 +63,7 @@ StatusOr<ChunkKey> NamespaceInfo::raw_key(std::string_view tenant, std::string_v
                                                    " bytes; at most " +
                                                    std::to_string(kRawKeyBytesMax));
   }
-  KeyParts parts;
-  parts.fingerprint = digest;
-  parts.salt = tenant;
-  parts.kind = KeyKind::raw;
-  parts.extra = key;
-  return key_of(parts);
+  return raw_key_of(digest, tenant, key);
 }
 
 NamespaceInfo info_of(const std::string& name, const Fingerprint& fingerprint) {
