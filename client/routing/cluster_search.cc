@@ -39,6 +39,7 @@ ClusterSearch::ClusterSearch(const RoutingContext& context, const ClientOp::Head
       query_(std::move(query)),
       prompts_(query_.parts[0].block_tokens > 0),
       nodes_(context.nodes->list()),
+      earlier_(earlier_turn()),
       first_keys_{0} {
   for (uint32_t part = 0; part < query_.parts.size(); ++part) {
     const auto keys = static_cast<uint32_t>(query_.parts[part].keys.size());
@@ -68,6 +69,15 @@ void ClusterSearch::begin() {
   advance();
 }
 
+/// While its home had no session, other clients may have stored the conversation elsewhere.
+std::optional<EarlierTurn> ClusterSearch::earlier_turn() const {
+  if (!query_.earlier) return std::nullopt;
+  const std::optional<uint32_t> home = index_of(nodes_.candidates, query_.earlier->home);
+  if (!home) return std::nullopt;
+  const NodeSession& session = context_.operations->links().session(nodes_.slots[*home]);
+  return session.epoch() == query_.earlier_session_epoch ? query_.earlier : std::nullopt;
+}
+
 PromptSearch::Options ClusterSearch::expectations() {
   const std::vector<ChunkKey>& keys = query_.parts[0].keys;
   const std::vector<KeyPlace> known = context_.places->find(keys);
@@ -87,7 +97,7 @@ PromptSearch::Options ClusterSearch::expectations() {
   }
   options.expects_all = !options.expected.empty();
   options.expects_only = query_.expects_only && options.expects_all;
-  options.earlier = query_.earlier;
+  options.earlier = earlier_;
   options.unrelated = !prompts_;
   expected_.assign(keys.size(), kNoNode);
   std::optional<uint32_t> node;
@@ -316,7 +326,7 @@ void ClusterSearch::ask_first_time(uint32_t node) {
   ask(node, likely ? pieces_.size() : lead_pieces_);
   asked_[node].unlikely = !likely;
   if (!likely || !query_.chunks) return;
-  const auto earlier = query_.earlier ? std::optional<size_t>(query_.earlier->keys) : std::nullopt;
+  const auto earlier = earlier_ ? std::optional<size_t>(earlier_->keys) : std::nullopt;
   ask_for_chunks(node, query_.chunks->runs_from(earlier));
 }
 

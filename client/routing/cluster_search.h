@@ -33,6 +33,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     bool reads_fill = true;                // false: all nodes count as equally full
     std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next
     bool expects_only = false;
+    uint16_t earlier_session_epoch = 0;  // NodeSession::epoch() of that turn's home at its time
     /// For the probable holders. The first part has the prompt's runs.
     std::optional<ChunkQuestion> chunks{};
     PrefillTime prefill{};  // of the engine that computes the missing keys; may be unknown
@@ -94,6 +95,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     bool waits() const { return failure.ok() && (answered < wanted || awaits_chunks); }
   };
   void begin();
+  std::optional<EarlierTurn> earlier_turn() const;
   PromptSearch::Options expectations();
   void ask(uint32_t node, size_t pieces);
   void send_more(uint32_t node);
@@ -119,7 +121,8 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   const Query query_;
   const bool prompts_;
   NodeList nodes_;
-  std::vector<size_t> first_keys_;  // of each part, and the number of all keys
+  const std::optional<EarlierTurn> earlier_;  // that of the query, if it still counts
+  std::vector<size_t> first_keys_;            // of each part, and the number of all keys
   std::vector<Piece> pieces_;
   size_t lead_pieces_ = 0;
   std::vector<uint32_t> expected_;  // by key of the first part: a node, or kNoNode

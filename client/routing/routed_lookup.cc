@@ -97,19 +97,14 @@ class RoutedLookup final : public RoutedOp {
             [this](size_t chunk) { return *runs_.key_at(0, chunk); }};
   }
 
-  /// While its home had no session, other clients may have stored the conversation elsewhere.
-  std::optional<EarlierTurn> earlier_turn() {
-    if (!remembers_turns()) return std::nullopt;
+  void add_earlier_turn(ClusterSearch::Query* query) {
+    if (!remembers_turns()) return;
     const std::optional<EarlierTurns::Turn> turn = context().turns->find(prompt());
-    if (!turn) return std::nullopt;
-    const NodeList nodes = context().nodes->list();
-    const std::optional<uint32_t> home = index_of(nodes.candidates, turn->home);
-    if (!home) return std::nullopt;
-    const NodeSession& session = operations().links().session(nodes.slots[*home]);
-    if (session.epoch() != turn->session_epoch) return std::nullopt;
+    if (!turn) return;
     const auto keys = static_cast<uint32_t>(turn->stored_chunks / lead_chunks());
-    if (keys == 0) return std::nullopt;
-    return EarlierTurn{turn->home, keys};
+    if (keys == 0) return;
+    query->earlier = EarlierTurn{turn->home, keys};
+    query->earlier_session_epoch = turn->session_epoch;
   }
 
   /// As EarlierTurns::Turn::stored_chunks.
@@ -136,7 +131,7 @@ class RoutedLookup final : public RoutedOp {
       query.prefill = context().measurements->prefill().times();
     }
     if (searches_.empty()) {
-      query.earlier = earlier_turn();
+      add_earlier_turn(&query);
       query.chunks = ChunkQuestion::of(runs_.parts());
       return query;
     }
