@@ -11,11 +11,14 @@ from terrace import Operation, Result, Status
 from terrace.client import data_path_of
 from terrace.engines.core.features import OptionError
 from terrace.engines.core.options import Options
+from terrace.engines.core.prefill_timer import PrefillSpeed
 from terrace.engines.core.warnings import Warnings, with_cure
 
 log = logging.getLogger("terrace")
 
 _RDMA_OPEN_SECONDS = 5.0  # a session also connects queue pairs
+# The client keeps one time for each power of two of a prompt's length.
+_TIMED_LENGTHS = [1 << bits for bits in range(8, 21)]
 # While a client opens, these mean a wrong value, a missing file, or a refused token or certificate.
 _OF_OPTIONS = (
     Status.INVALID_ARGUMENT, Status.NOT_FOUND, Status.UNAUTHENTICATED, Status.PERMISSION_DENIED,
@@ -58,6 +61,11 @@ class EngineClient(terrace.Client):
         if not any(node.up for node in nodes):
             names = ", ".join(node.endpoint for node in nodes)
             log.warning("Terrace: no node of %s answers: no hits until one does", names)
+
+    def report_prefill(self, speed: PrefillSpeed) -> None:
+        """A lookup then waits for a late node only as long as computing would take."""
+        for tokens in _TIMED_LENGTHS:
+            self.report_compute(tokens, speed.seconds(tokens))
 
     def start(
         self, call: Callable[..., Operation], what: object, deadline: float, **options: Any

@@ -20,6 +20,11 @@ HIT = rig.tokens(0, 4096)
 TOKEN_SECONDS = 1e-4
 
 
+class TimedEngine(rig.Engine):
+    def on_forward(self, chunks):
+        time.sleep(TOKEN_SECONDS * sum(map(len, chunks.values())))
+
+
 def page():
     from prometheus_client import CollectorRegistry, generate_latest, multiprocess
 
@@ -52,10 +57,6 @@ def test_a_hit_counts_once_and_each_rank_has_gauges(
 
 
 def test_a_hit_behind_the_own_cache_counts_its_tier_and_its_time(tmp_path):
-    class TimedEngine(rig.Engine):
-        def on_forward(self, chunks):
-            time.sleep(TOKEN_SECONDS * sum(map(len, chunks.values())))
-
     def serve(endpoint):
         engine = TimedEngine(endpoint)
         for prompt in (rig.tokens(1, 4096), HIT[:1024]):  # the first one shows the engine's speed
@@ -92,3 +93,18 @@ def test_a_failed_load_counts_no_tokens(node):
     assert answer.cached == 0
     assert engine.counted["loads_plain"] == 1
     assert not [name for name in engine.counted if name.startswith(("tokens_loaded", "prefill"))]
+
+
+def test_the_client_learns_the_speed_of_prefill(own_node):
+    """It then waits for a late node only as long as computing would take."""
+
+    def serve():
+        engine = TimedEngine(own_node.endpoint)
+        reported = {}
+        engine.linker._caches.client.report_compute = reported.__setitem__
+        for seed in 1, 2:
+            engine.add(rig.tokens(seed, 4096), 4)
+            engine.drain()
+        return reported
+
+    assert in_own_process(serve)[4096] > 0.5 * 4096 * TOKEN_SECONDS

@@ -18,6 +18,7 @@ from terrace.engines.core.features import CACHE, Features, Refusal
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.late_nodes import LateNodes
+from terrace.engines.core.prefill_timer import PrefillSpeed
 from terrace.engines.sglang.internals import hidden_state, identity, memory_saver, needs
 from terrace.engines.sglang.internals.device_pools import groups_of
 from terrace.engines.sglang.internals.evictions import Evictions
@@ -154,7 +155,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
 
     def _open_queue(self, options: LinkerOptions) -> None:
         queue = Queue(self._tree.cache)
-        choice = LoadChoice(self._scheduler, options, self._tree.page_tokens)
+        choice = LoadChoice(self._scheduler, options, self._tree.page_tokens, self._report_prefill)
         self._background = BackgroundLoads(choice, self._new_loads, self._guard)
         claims = self._open_claims(queue, options)
         self._admission = Admission(
@@ -164,6 +165,10 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         queue.open(self._admission)
         self._queue = queue
         self._claims = claims
+
+    def _report_prefill(self, speed: PrefillSpeed) -> None:
+        self._hits.speed = speed
+        self._caches.client.report_prefill(speed)
 
     def _open_claims(self, queue: Queue, options: LinkerOptions) -> Claims:
         tree = self._tree
@@ -234,10 +239,8 @@ class TerraceLinker(Linker):  # type: ignore[misc]
 
     def _count_hits(self, loads: Iterable[Load | None]) -> None:
         with self._guard:
-            size = self._tree.page_tokens
             for load in filter(None, loads):
-                tokens = range(load.hit.first * size, load.end * size)
-                self._hits.count(load.hit.stored.tiers, size, tokens)
+                load.hit.count(self._hits, range(load.hit.first, load.end))
 
     def _start(self, loads: list[Load | None], *, by_layer: bool) -> bool:
         with self._guard:

@@ -293,14 +293,9 @@ class Admission:
         else:
             state = self._lookups.state_of(waiter.request)
             self._claims.claim_load(waiter.request, state, range(waiter.cached, end))
-            self._count_hit(waiter, end)
+            if waiter.hit is not None:
+                waiter.hit.count(self._hits, range(waiter.cached, end))
         return True
-
-    def _count_hit(self, waiter: _Waiter, end: int) -> None:
-        if waiter.hit is not None:
-            size = self._tree.page_tokens
-            self._hits.speed = self._choice.speed
-            self._hits.count(waiter.hit.stored.tiers, size, range(waiter.cached * size, end * size))
 
     # The plan.
 

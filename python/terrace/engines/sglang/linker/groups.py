@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 import terrace
+from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.runs import PageNames
 from terrace.engines.core.search.group_namespace import GroupNamespace
 from terrace.engines.core.search.prefix_search import PrefixSearch
@@ -65,6 +66,11 @@ class Hit:
         """Behind so many pages on the device, and up to the `end` on which the ranks have agreed.
         If a rank lacks that checkpoint, the load fails."""
         return replace(self, first=first, end=min(end, self.end))
+
+    def count(self, hits: HitCounter, pages: range) -> None:
+        """These of its pages have arrived."""
+        size = self.stored.block_tokens
+        hits.count(self.stored.tiers, size, range(pages.start * size, pages.stop * size))
 
     def lengths(self) -> Iterable[int]:
         """Of each load that it allows, in pages. The longest is the first."""

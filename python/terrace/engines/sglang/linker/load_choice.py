@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from terrace.engines.core.load_rule import FAST_LOAD_SHARE, OtherRequests, whole_load_seconds_max
@@ -29,7 +30,12 @@ class LoadTimes:
 class LoadChoice:
     """Only for the scheduler's thread."""
 
-    def __init__(self, scheduler: SchedulerView, options: LinkerOptions, page_tokens: int) -> None:
+    def __init__(
+        self, scheduler: SchedulerView, options: LinkerOptions, page_tokens: int,
+        on_speed: Callable[[PrefillSpeed], None],
+    ) -> None:  # fmt: skip
+        """`on_speed` gets each new measurement."""
+        self._on_speed = on_speed
         self._scheduler = scheduler
         self._options = options
         self._page_tokens = page_tokens
@@ -56,7 +62,9 @@ class LoadChoice:
             self._open_steps += 1
         while self._open_steps > step - self._scheduler.last_accepted_step():
             self._open_steps -= 1
-            self._speed = self._timer.end_step(now) or self._speed
+            if (speed := self._timer.end_step(now)) is not None:
+                self._speed = speed
+                self._on_speed(speed)
         self._planned_at = now
         return bool(self._running_chunks)
 

@@ -63,8 +63,6 @@ from terrace.engines.vllm.internals.side_pass import tokenizer_of
 log = logging.getLogger(f"vllm.{__name__}")
 
 _IDLE_SECONDS = 0.0005
-# The client keeps one time for each power of two of a prompt's length.
-_TIMED_LENGTHS = [1 << bits for bits in range(8, 21)]
 
 
 class SchedulerSide:
@@ -490,8 +488,7 @@ class SchedulerSide:
 
     def _report_prefill(self, speed: PrefillSpeed) -> None:
         self._hits.speed = speed
-        for tokens in _TIMED_LENGTHS:
-            self._client.report_compute(tokens, speed.seconds(tokens))
+        self._client.report_prefill(speed)
 
     def update(self, result: vllm.StepResult) -> None:
         """Takes an output of the workers. Without the first part, blocks that did not arrive would
