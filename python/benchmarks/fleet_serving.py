@@ -119,8 +119,6 @@ def check_options(options: argparse.Namespace) -> None:
 
 
 def check_replacement(options: argparse.Namespace) -> None:
-    if options.engine == SGLANG:
-        raise bench_report.Unmeasurable(f"the event {REPLACE} needs --engine {VLLM}")
     if {caches.ONE_NODE, caches.SHARED_DRIVES} & set(options.caches or ()):
         names = f"{caches.ONE_NODE} and {caches.SHARED_DRIVES}"
         raise bench_report.Unmeasurable(f"the event {REPLACE} cannot replace the hosts of {names}")

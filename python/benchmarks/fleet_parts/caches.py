@@ -40,6 +40,7 @@ OF_LINKER: dict[str, dict[str, Any]] = {
     ALWAYS_LOAD: {"always_load": True},
     BY_LAYER: {"layerwise": True},
     NO_CLAIMS: {"claims": False},
+    NO_BUCKET: {},
 }
 BACKEND = "backend"  # Terrace below SGLang's HiCache
 # Of SGLang's host cache.
@@ -66,6 +67,11 @@ class Hardware:
     @property
     def cluster_size(self) -> int:
         return len(self.links) // self.clusters
+
+    def cluster_of(self, host: int) -> slice:
+        """The hosts of this host's cluster."""
+        first = host - host % self.cluster_size
+        return slice(first, first + self.cluster_size)
 
     def as_one_cluster(self, hosts: slice) -> Hardware:
         return replace(self, links=self.links[hosts], clusters=1)
@@ -102,4 +108,4 @@ class Cache(contextlib.ExitStack):
         """Stops the cache's own process on that host, if it has one."""
 
     def retire_first_cluster(self) -> None:
-        """Stops the cache's own processes on those hosts in order, if it has some."""
+        """Drains and stops the cache's own processes on those hosts, if it has some."""

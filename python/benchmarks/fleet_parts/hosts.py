@@ -19,6 +19,7 @@ OBJECT_BYTES = TINY_BLOCK_BYTES + (4 << 10)  # on a node, with a header that a r
 DRIVE_RATE = 6e9
 NETWORK_RATE = 10e9
 BUCKET_RATE = 2e9  # for one host
+BUCKET_SECONDS = 0.02  # until the first byte of a read
 LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
 _DATA_FILE_STEP_MIB = 64
 _SLAB_MIB = 64

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Mapping
 
 from fleet_parts.events import Callback, Events
-from fleet_parts.hosts import BUCKET_RATE, DRIVE_RATE, NETWORK_RATE, Host
+from fleet_parts.hosts import BUCKET_RATE, BUCKET_SECONDS, DRIVE_RATE, NETWORK_RATE, Host
 
 _ROUNDING_BYTES = 100
 
@@ -85,6 +85,29 @@ class Link:
             transfer.leave(self)
 
 
+class LinkWithLatency(Link):
+    """A transfer begins to move its bytes only after some time."""
+
+    def __init__(self, events: Events, rate: float, seconds: float) -> None:
+        super().__init__(events, rate)
+        self._seconds = seconds
+        self._waiting: dict[Transfer, float] = {}  # with their bytes
+
+    def add(self, transfer: Transfer | None, size: float) -> None:
+        if transfer is None or not size:
+            super().add(transfer, size)
+            return
+        self._waiting[transfer] = size
+        self._events.at(self._events.now + self._seconds, functools.partial(self._begin, transfer))
+
+    def remove(self, transfer: Transfer) -> float:
+        return self._waiting.pop(transfer, 0) + super().remove(transfer)
+
+    def _begin(self, transfer: Transfer) -> None:
+        if transfer in self._waiting:
+            super().add(transfer, self._waiting.pop(transfer))
+
+
 class HostLinks:
     def __init__(self, events: Events, host: Host) -> None:
         self.pcie = Link(events, host.pcie_rate)  # to the GPUs
@@ -92,7 +115,7 @@ class HostLinks:
         self.drive = Link(events, DRIVE_RATE)
         self.sending = Link(events, NETWORK_RATE)
         self.receiving = Link(events, NETWORK_RATE)
-        self.bucket = Link(events, BUCKET_RATE)
+        self.bucket = LinkWithLatency(events, BUCKET_RATE, BUCKET_SECONDS)
 
     def route_to(self, other: HostLinks) -> list[Link]:
         return [] if other is self else [self.sending, other.receiving]

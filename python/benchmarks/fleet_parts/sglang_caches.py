@@ -74,14 +74,16 @@ class SglangOverTerrace(SglangCache):
     def start_replica(self, host: int) -> SglangReplica:
         clock = self._cluster.clock
         clock.enter_host(host)
-        endpoints = [node.endpoint for node in self._cluster.nodes]
+        hosts = self._hardware.cluster_of(host)
+        hardware = self._hardware.as_one_cluster(hosts)
+        endpoints = [node.endpoint for node in self._cluster.nodes[hosts]]
         if self._name == caches.BACKEND:
             options = _backend(",".join(endpoints))
             hooks = SimulatedBackend
         else:
             options = linker(",".join(endpoints), **_LINKER_OPTIONS, **caches.OF_LINKER[self._name])
             hooks = SimulatedLinker
-        attach = functools.partial(hooks, self._hardware, clock, host, endpoints)
+        attach = functools.partial(hooks, hardware, clock, host - hosts.start, endpoints)
         replica = self._start(options, attach)
         clock.processes.append(replica.process.pid)
         return replica
@@ -91,3 +93,6 @@ class SglangOverTerrace(SglangCache):
 
     def freeze(self, host: int) -> None:
         self._cluster.freeze(host)
+
+    def retire_first_cluster(self) -> None:
+        self._hardware.events.start(self._cluster.retire_first_cluster())

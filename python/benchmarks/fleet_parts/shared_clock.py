@@ -84,7 +84,7 @@ class SharedClock:
 
     def _find_threads(self) -> None:
         for process in self.processes:
-            for thread in pathlib.Path(f"/proc/{process}/task").iterdir():
+            for thread in pathlib.Path(f"/proc/{process}/task").glob("*"):  # none after its end
                 if thread not in self._known_threads and int(thread.name) != os.getpid():
                     self._known_threads.add(thread)
                     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended

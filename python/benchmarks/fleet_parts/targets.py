@@ -32,11 +32,11 @@ Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
 
 def judged_caches(case: Case) -> list[str]:
     """The caches that the case's targets compare, and the ceiling for a cold replica."""
+    if case.has_bucket:
+        return [caches.TERRACE, caches.NO_BUCKET]
     if case.engine == SGLANG:
         has_peers = case.traffic != NO_REUSE and case.event not in FAULTS
         return [caches.TERRACE, caches.NONE, *(caches.WRITE_POLICIES if has_peers else ())]
-    if case.has_bucket:
-        return [caches.TERRACE, caches.NO_BUCKET]
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
     peers = [caches.OWN_DRIVES, caches.SHARED_DRIVES] if case.drives else [caches.DRAM]
@@ -58,11 +58,11 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         theirs = [getattr(each, figure) for each in runs[peer]]
         return f"{title}: {figure} / {peer}", report.ratio(ours, theirs)
 
+    if case.has_bucket:
+        _judge_bucket(report, title, case, runs, ratio)
     if case.engine == SGLANG:
         _judge_sglang(report, case, runs, ratio)
         return
-    if case.has_bucket:
-        _judge_bucket(report, title, case, runs, ratio)
     if case.traffic == NO_REUSE:
         if caches.NONE in runs:
             for figure in ("first_token_mean", "between_tokens_mean"):

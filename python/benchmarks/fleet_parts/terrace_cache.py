@@ -203,12 +203,10 @@ class TerraceCache(Cache):
         """The engine ends with the process, because its shutdown would wait for the clock."""
         clock = self._cluster.clock
         clock.enter_host(0 if self._has_one_node else host)
-        size = self._hardware.cluster_size
-        first = host - host % size
-        hosts = slice(first, first + size)
+        hosts = self._hardware.cluster_of(host)
         hardware = self._hardware.as_one_cluster(hosts)
         nodes = self._cluster.nodes[hosts]
-        host -= first
+        host -= hosts.start
         if self._has_one_node:
             hardware = hardware.as_one_host(host)
             host = 0

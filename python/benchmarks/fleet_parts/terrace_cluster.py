@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import os
 import pathlib
+import subprocess
 import tempfile
 from collections.abc import Sequence
 
@@ -12,6 +14,7 @@ import bench_report
 import terrace
 from support.metrics import scrape
 from support.waiting import until
+from terrace import programs
 from terrace.local_node import LocalNode
 
 from fleet_parts.caches import Hardware
@@ -26,6 +29,7 @@ _NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
 # No run fills the bucket. A tiny block stands for more than a node reads with one request.
 _BUCKET_OPTIONS = ("--shared-bytes-max", "8GiB", "--shared-read-bytes", "8KiB")
 _STOP_SECONDS = 30  # that a host's engine gets, and then its node
+_DRAIN_POLL_SECONDS = 0.1
 
 
 def reach_nodes(client: terrace.Client, endpoints: Sequence[str], own_host: int) -> dict[int, int]:
@@ -159,14 +163,33 @@ class Cluster(contextlib.ExitStack):
         self.nodes[host].freeze()
 
     def retire_first_cluster(self) -> Process:
-        """With signals, as an autoscaler does."""
+        """As the manual removes nodes. Without a bucket, the last one cannot be drained."""
         hosts = range(self._hardware.cluster_size)
         yield self._hardware.events.now + _STOP_SECONDS
+        for host in hosts if self._hardware.has_bucket else ():
+            yield from self._drain(host)
         self._charge_writes()
         self._frozen.update(hosts)
         for host in hosts:
             self.nodes[host].process.terminate()
         yield self._hardware.events.now + _STOP_SECONDS
         for host in hosts:
-            self.clock.processes.remove(self.nodes[host].process.pid)
             self.nodes[host].kill()
+
+    def _drain(self, host: int) -> Process:
+        """The command has the real clock, so the simulated time passes no faster meanwhile."""
+        address = self.nodes[host].endpoint
+        command = [programs.path_of("terrace"), "--node", address, "cluster", "drain", address]
+        environment = os.environ | {"LD_PRELOAD": ""}
+        with subprocess.Popen(
+            command, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        ) as drain:
+            while True:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    output, _ = drain.communicate(timeout=_DRAIN_POLL_SECONDS)
+                    break
+                yield self._hardware.events.now + _DRAIN_POLL_SECONDS
+                self.clock.publish()
+        if drain.returncode:
+            raise bench_report.Unmeasurable(f"the drain of node-{host} has failed: {output}")
+        self._written[host]["nodes_drained"] = 1

@@ -18,7 +18,7 @@ from terrace.engines.core.late_nodes import holder_of
 
 from fleet_parts.caches import Hardware
 from fleet_parts.events import Callback
-from fleet_parts.hosts import BUCKET_RATE, DRIVE_RATE, NETWORK_RATE
+from fleet_parts.hosts import BUCKET_RATE, BUCKET_SECONDS, DRIVE_RATE, NETWORK_RATE
 from fleet_parts.links import Transfer
 from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
@@ -116,7 +116,8 @@ class SimulatedLoads:
         host = self._hardware.host
         rate = host.pcie_rate if node == self._host else NETWORK_RATE
         rates = {"dram": rate, "nvme": DRIVE_RATE, "shared": BUCKET_RATE}
-        return host.scale * sum(result.tier_bytes[tier] / rates[tier] for tier in SIMULATED_TIERS)
+        moving = host.scale * sum(result.tier_bytes[tier] / rates[tier] for tier in SIMULATED_TIERS)
+        return moving + (BUCKET_SECONDS if result.tier_bytes["shared"] else 0)
 
     def _load_named(
         self, batches: Sequence[terrace.NamedBlocks], *, behind: _Load | None, **options: Any

@@ -54,6 +54,7 @@ def test_empty_hosts_hit_what_the_replaced_ones_have_computed(tmp_path):
     trace = tmp_path / "generated.kvt"
     trace.write_text("\n".join(generated_trace()))
     figures = measure(trace, "--users 4 --seconds 100 --fill 0 --events replace --bucket")
+    assert figures["terrace: nodes_drained"] == 2, figures
     assert figures["terrace: blocks_from_shared"] > 100, figures
     assert figures["terrace: hits_first"] >= 0.9 * figures["terrace: hits_before"] > 0.5, figures
     assert figures["no-bucket: hits_first"] < 0.5, figures
@@ -83,7 +84,7 @@ def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
         ("hits --drives 0 --caches own-drives", "need --drives 1"),
         ("hits --caches one-node", "needs --drives 0"),
         ("hits --caches no-bucket", "needs --bucket"),
-        ("hits --events replace --engine sglang", "needs --engine vllm"),
+        ("hits --events replace --caches shared-drives", "cannot replace the hosts"),
         ("hits --latency-bound 5", "two or more numbers"),
         ("hit", "is no file, and none of hits"),
     ],
