@@ -110,6 +110,7 @@ terrace_library(storage
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
           publishing/growing_prompts.cc placement/segment_devices.cc placement/spare_copies.cc
           placement/whole_read.cc placement/checkpoints.cc placement/retention_table.cc
+          publishing/publish_pass.cc
           publishing/shared_publisher.cc publishing/shared_write_back.cc placement/slab_balancer.cc
           placement/slab_registry.cc placement/write_back.cc recovery/nvme_recovery.cc
           recovery/dram_recovery.cc requests/kept_objects.cc requests/object_lookup.cc

@@ -80,8 +80,7 @@ class StoreAdmin {
   }
   /// Runs a bounded step of writing objects that only DRAM has to NVMe. True when it has ended.
   bool drain_step(DrainPass* pass);
-  /// Starts to publish the objects that the shared tier lacks. kFailedPrecondition: the node has no
-  /// shared tier.
+  /// As SharedWriteBack::drain(). kFailedPrecondition: the node has no shared tier.
   Status publish(std::shared_ptr<PublishPass> pass);
 
   // The devices of the NVMe tier, by device index.

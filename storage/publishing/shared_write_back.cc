@@ -12,6 +12,7 @@
 #include "storage/placement/checkpoints.h"
 #include "storage/placement/namespace_quota.h"
 #include "storage/policy/prompt_units.h"
+#include "storage/publishing/publish_pass.h"
 #include "storage/publishing/shared_publisher.h"
 #include "storage/shared/shared_tier.h"
 
@@ -53,7 +54,7 @@ void SharedWriteBack::stop() {
 }
 
 void SharedWriteBack::drain() {
-  next_scanned_ = 0;
+  begin_scan();
   kick();
 }
 
@@ -65,7 +66,7 @@ void SharedWriteBack::drain(std::shared_ptr<PublishPass> pass) {
 
 void SharedWriteBack::finish() {
   finish_by_ = store_.loop->now() + kFinishTime;
-  if (!store_.nvme->present()) next_scanned_ = 0;
+  if (!store_.nvme->present()) begin_scan();
   rests_until_ = Nanos(0);
   kick();
 }
@@ -81,6 +82,8 @@ void SharedWriteBack::object_added(uint32_t id, const ObjectFacts& facts) {
   was_shared_.grow_to(id + 1);
   was_shared_[id] = shared.has(facts.ns, facts.key);
   if (facts.found_again || !shared.knows(facts.ns) || was_shared_[id]) return;
+  has_postponed_objects_ |= !passes_.empty();
+  if (!passes_.empty()) return;
   const Nanos now = store_.loop->now();
   if (store_.catalog->position_of(id).known()) return add_to_prompts(id, now);
   if (!facts.kept || facts.kept->type != kDocumentType) return;
@@ -132,8 +135,7 @@ void SharedWriteBack::skip_old_jobs() {
     const Job& job = jobs_.front();
     const Nanos waited = store_.loop->now() - job.since;
     const bool has_lost_end = job.is_prompt && !exists(job.objects.front());
-    // A draining node gets no newer prompts that these would delay.
-    const bool is_late = waited > kJobWaitMax && !next_scanned_;
+    const bool is_late = waited > kJobWaitMax && passes_.empty();
     const bool is_old = is_late || (has_lost_end && waited > kPromptPause);
     if (!is_old && jobs_.size() <= kJobsMax) return;
     store_.metrics.shared.prompts_skipped.add();
@@ -152,21 +154,24 @@ void SharedWriteBack::follow_passes() {
   std::erase_if(passes_, [](const auto& pass) { return pass->cancelled; });
   if (passes_.empty()) return;
   const bool has_work = next_scanned_ || running_files_ > 0;
-  if (!has_work) return end_passes(ok_status());
+  if (!has_work) {
+    for (const auto& pass : std::exchange(passes_, {})) conclude_pass(store_, pass);
+    return;
+  }
   if (store_.shared->calls().fenced()) {
-    return end_passes(error(StatusCode::kUnavailable, "the shared tier does not answer"));
+    return fail_passes(error(StatusCode::kUnavailable, "the shared tier does not answer"));
   }
   const Nanos now = store_.loop->now();
   if (!store_.shared->is_overfull()) overfull_since_ = now;
   if (now - overfull_since_ > kOverfullWaitMax) {
-    end_passes(error(StatusCode::kResourceExhausted,
-                     "the shared tier stays above its size: raise shared_bytes_max"));
+    fail_passes(error(StatusCode::kResourceExhausted,
+                      "the shared tier stays above its size: raise shared_bytes_max"));
   }
 }
 
-void SharedWriteBack::end_passes(const Status& result) {
+void SharedWriteBack::fail_passes(const Status& why) {
   for (const std::shared_ptr<PublishPass>& pass : std::exchange(passes_, {})) {
-    pass->result = result;
+    pass->result = why;
     pass->over = true;
   }
 }
@@ -199,6 +204,7 @@ void SharedWriteBack::step() {
   while (may_start() && find_work() && !store_.shared->is_overfull()) write_file();
   skip_old_jobs();
   follow_passes();
+  if (passes_.empty() && std::exchange(has_postponed_objects_, false)) begin_scan();
   const bool is_done = jobs_.empty() && current_.empty();
   if (is_done && next_scanned_) return scan();
   if (is_done && finish_by_) stop();
@@ -221,14 +227,19 @@ bool SharedWriteBack::find_work() {
     // The node that has the original of a copy publishes that.
     if (!store_.index[end->id].copy || next_scanned_) add_prompt(end->id);
   }
-  if (current_.empty() && !finish_by_) find_victims();
+  if (current_.empty() && !finish_by_ && passes_.empty()) find_victims();
   return !current_.empty();
+}
+
+void SharedWriteBack::begin_scan() {
+  next_scanned_ = 0;
+  scan_end_ = store_.index.ids_end();
 }
 
 void SharedWriteBack::scan() {
   const Nanos now = store_.loop->now();
   uint32_t id = next_scanned_.value_or(0);
-  const uint32_t end = std::min(store_.index.ids_end(), id + kScannedPerStep);
+  const uint32_t end = std::min(scan_end_, id + kScannedPerStep);
   for (; id < end; ++id) {
     const IndexEntry& entry = store_.index[id];
     const bool is_visible = entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked);
@@ -242,7 +253,7 @@ void SharedWriteBack::scan() {
   }
   const bool has_found = !prompts_.empty() || !checkpoints_.empty() || !documents_.objects.empty();
   next_scanned_ = id;
-  if (id == store_.index.ids_end() && !has_found) next_scanned_.reset();
+  if (id == scan_end_ && !has_found) next_scanned_.reset();
   kick();
 }
 
@@ -376,7 +387,7 @@ void SharedWriteBack::file_written(uint64_t bytes, Nanos began, const Status& re
   --running_files_;
   window_.end(bytes, store_.loop->now() - began);
   if (result.ok()) return kick();
-  end_passes(result);
+  fail_passes(result);
   store_.metrics.shared.prompts_skipped.add();
   current_.clear();
   rests_until_ = store_.loop->now() + kShareRest;

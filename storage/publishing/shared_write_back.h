@@ -28,9 +28,11 @@ class SharedWriteBack final : public CatalogObserver {
   explicit SharedWriteBack(StoreParts& store);
   ~SharedWriteBack() override { store_.loop->disarm(&timer_); }
   void start();
-  /// Publishes all objects that the tier lacks, because the node is about to leave its cluster.
+  /// Publishes the objects that the tier lacks, because the node is about to leave its cluster. It
+  /// leaves out those that the tier has evicted, because they would displace newer ones.
   void drain();
   /// As drain(), and reports to `pass`. The first failure ends the pass, but not the publishing.
+  /// New objects wait for its end, so that it ends although engines go on saving.
   void drain(std::shared_ptr<PublishPass> pass);
   /// For closing the store. Publishes the prompts that wait, and without NVMe all other objects. It
   /// gives up after a failure, and begins no file after 20 s.
@@ -58,11 +60,12 @@ class SharedWriteBack final : public CatalogObserver {
   void skip_old_jobs();
   void skip_all();
   void follow_passes();
-  void end_passes(const Status& result);
+  void fail_passes(const Status& why);
   bool may_start();
   bool may_finish();
   /// Fills `current_`. False: there is no work.
   bool find_work();
+  void begin_scan();
   void scan();
   void find_victims();
   void add_victims(Tier tier, uint32_t list);
@@ -91,8 +94,10 @@ class SharedWriteBack final : public CatalogObserver {
   uint32_t running_files_ = 0;
   TransferWindow window_;
   std::optional<uint32_t> next_scanned_;  // nullopt: the node does not drain
+  uint32_t scan_end_ = 0;
   std::vector<std::shared_ptr<PublishPass>> passes_;
-  Nanos overfull_since_{0};  // while there are passes
+  bool has_postponed_objects_ = false;  // they came during a pass
+  Nanos overfull_since_{0};             // while there are passes
   std::optional<Nanos> finish_by_;
   Nanos next_pause_check_{0};
   Nanos rests_until_{0};

@@ -44,8 +44,9 @@ struct IndexPass : std::enable_shared_from_this<IndexPass> {
 struct PublishPass {
   bool cancelled = false;  // set by the administrator; the node goes on publishing
   uint64_t objects = 0;    // published so far
-  /// Valid once `over`: why the shared tier may still lack some objects.
-  Status result;
+  // These two are valid once `over`.
+  uint64_t lacking = 0;  // objects of the node that the tier does not have
+  Status result;         // why the pass has ended early
   bool over = false;
 };
 

@@ -1,5 +1,6 @@
 """Real nodes that share a directory. tests/store/shared has the faults at exact moments."""
 
+import concurrent.futures
 import contextlib
 import itertools
 import json
@@ -102,7 +103,8 @@ def test_the_last_node_drains_into_the_tier(medium, tmp_path_factory):
     # They take more than one step of the node's scan.
     batches = [[b"%d %d" % (batch, number) for number in range(500)] for batch in range(20)]
     with Cluster() as cluster:
-        node = cluster.add(*options_of(medium), *drive, "--dram-bytes", "256MiB")
+        late_manifests = "--shared-list-period-ms", "60000"
+        node = cluster.add(*options_of(medium), *drive, *late_manifests, "--dram-bytes", "256MiB")
         cluster.client()
         with terrace.Client(node.endpoint) as client:
             files = client.namespace("files", FINGERPRINT)
@@ -111,14 +113,46 @@ def test_the_last_node_drains_into_the_tier(medium, tmp_path_factory):
         assert count(node, "publishes") == 0
         report = cluster.terrace("cluster", "drain", "n0")
         assert report["ok"], report
-        assert "error" not in report["shared_tier"]
+        assert report["shared_tier"]["left"] == 0
         assert count(node, "publishes") == sum(map(len, batches))
-        assert cluster.terrace("cluster", "remove", "n0")["ok"]
-        node.stop()
+        node.kill()
     with LocalNode(*options_of(medium)) as new, terrace.Client(new.endpoint) as client:
         files = client.namespace("files", FINGERPRINT)
         for keys in map(files.raw_keys, batches):
             until(lambda keys=keys: not any(files.lookup(keys).wait().codes), "it finds all")
+
+
+def test_a_drain_counts_what_a_small_tier_has_evicted(medium):
+    names = [b"%d" % number for number in range(400)]
+    with Cluster() as cluster:
+        sizes = "--shared-bytes-max", "16MiB", "--dram-bytes", "256MiB"
+        node = cluster.add(*options_of(medium), *sizes)
+        cluster.client()
+        with terrace.Client(node.endpoint) as client:
+            files = client.namespace("files", FINGERPRINT)
+            files.put(files.raw_keys(names), [bytes(64 << 10)] * len(names)).wait().check()
+        left = cluster.terrace("cluster", "drain", "n0")["shared_tier"]["left"]
+    assert len(names) > left >= len(names) - (17 << 20) // (64 << 10)
+
+
+def test_all_nodes_drain_at_once_while_an_engine_saves(medium):
+    prompts = [prompt_of(f"chat {number}", RUNS) for number in range(6)]
+    with Cluster() as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        nodes = [cluster.add(*options_of(medium), "--dram-bytes", "256MiB") for _ in range(3)]
+        cluster.client()
+        with ShardedEngine(nodes[0].endpoint, OBJECT_BYTES, RUNS) as engine:
+            for prompt in prompts:
+                engine.save(prompt)
+            drains = [pool.submit(cluster.terrace, "cluster", "drain", f"n{n}") for n in range(3)]
+            for number in itertools.count():
+                later = prompt_of(f"later {number}", 1)
+                engine.save(later)
+                if not concurrent.futures.wait(drains, timeout=0.05).not_done:
+                    break
+            assert all(drain.result()["ok"] for drain in drains), [each.result() for each in drains]
+        with host(medium) as (_, engine):
+            until(lambda: engine.stored_runs(later) == 1, "the last save is published too")
+            assert [engine.stored_runs(prompt) for prompt in prompts] == [RUNS] * len(prompts)
 
 
 @pytest.mark.parametrize("is_last", [True, False])

@@ -112,6 +112,7 @@ proto::VerifyProgress verify_progress(const VerifyPass& pass) {
 proto::PublishAllProgress publish_progress(const PublishPass& pass) {
   proto::PublishAllProgress out;
   out.set_published(pass.objects);
+  out.set_lacking(pass.lacking);
   out.set_code(static_cast<int32_t>(pass.result.code()));
   out.set_message(pass.result.message());
   out.set_over(pass.over);

@@ -114,15 +114,18 @@ Status check_source(const Globals& globals, const ClusterMember& leaving) {
                asked.message() + "; `terrace cluster remove` takes a dead node out of the cluster");
 }
 
+bool has_other_node(const ClusterView& view, const ClusterMember& leaving) {
+  return std::ranges::any_of(view.members, [&leaving](const ClusterMember& member) {
+    return member.state == NodeState::up && member.name != leaving.name;
+  });
+}
+
 /// Refuses a drain that would leave objects behind, before it changes the member's state.
 StatusOr<DrainTargets> targets_of(const Globals& globals, const ChosenMember& chosen) {
   const ClusterMember& leaving = chosen.member;
-  const auto takes_over = [&leaving](const ClusterMember& member) {
-    return member.state == NodeState::up && member.name != leaving.name;
-  };
   TERRACE_RETURN_IF_ERROR(check_source(globals, leaving));
   DrainTargets targets;
-  targets.other_nodes = std::ranges::any_of(chosen.known.view.members, takes_over);
+  targets.other_nodes = has_other_node(chosen.known.view, leaving);
   TERRACE_ASSIGN_OR_RETURN(targets.shared_tier, has_shared_tier(globals, leaving.endpoint));
   if (targets.other_nodes || targets.shared_tier) return targets;
   return error(StatusCode::kFailedPrecondition,
@@ -258,45 +261,74 @@ StatusOr<bool> hand_over_all(const Globals& globals, const ClusterMember& member
   return complete;
 }
 
-/// Returns whether the shared tier has all objects. Writes the result to `entry`.
+/// Returns whether nothing has failed. Writes the result to `entry`.
 bool publish_rest(const Globals& globals, const ClusterMember& member, Json* entry) {
   const PublishResult result = publish_all(globals, member.endpoint);
   *entry = {{"published", result.objects}};
+  if (result.status.ok()) (*entry)["left"] = result.lacking;
   if (!result.status.ok()) (*entry)["error"] = json_of(result.status);
   if (globals.json) return result.status.ok();
-  if (result.status.ok()) {
-    std::printf("the shared tier has the node's objects\n");
-  } else {
+  if (!result.status.ok()) {
     std::printf("the shared tier may lack objects: %s\n",
                 printable(result.status.to_string()).c_str());
+  } else if (result.lacking > 0) {
+    std::printf(
+        "%s objects are not in the shared tier: it has evicted them, engines have saved them "
+        "meanwhile, or the node cannot read them\n",
+        human_count(result.lacking).c_str());
+  } else {
+    std::printf("the shared tier has the node's objects\n");
   }
   return result.status.ok();
 }
 
+/// Other commands may drain the other nodes meanwhile, or take this drain back. kAborted: the
+/// member is up again. A controller that does not answer changes no state.
+Status update_targets(ChosenMember* chosen, DrainTargets* targets) {
+  const StatusOr<LeaderAnswer> now = chosen->calls.find_leader();
+  if (!now.ok()) return ok_status();
+  const ClusterMember* const member = now->view.find(chosen->member.name);
+  if (member != nullptr && member->state == NodeState::up) {
+    return error(StatusCode::kAborted, "node " + member->name +
+                                           " gets new prompts again: it has restarted, or the "
+                                           "drain was taken back");
+  }
+  if (targets->shared_tier) targets->other_nodes &= has_other_node(now->view, chosen->member);
+  return ok_status();
+}
+
 /// The shared tier decides the result only if no other node takes the objects.
-int drain_to(const Globals& globals, const ClusterMember& member, const DrainTargets& targets) {
+StatusOr<bool> drain_to(const Globals& globals, ChosenMember* chosen, DrainTargets targets,
+                        Json* report) {
+  bool copied = false;
+  TERRACE_RETURN_IF_ERROR(update_targets(chosen, &targets));
+  if (targets.other_nodes) {
+    TERRACE_ASSIGN_OR_RETURN(copied, hand_over_all(globals, chosen->member, &(*report)["tenants"]));
+  }
+  const bool published =
+      targets.shared_tier && publish_rest(globals, chosen->member, &(*report)["shared_tier"]);
+  TERRACE_RETURN_IF_ERROR(update_targets(chosen, &targets));
+  return copied || (published && !targets.other_nodes);
+}
+
+int drain_and_report(const Globals& globals, ChosenMember* chosen, const DrainTargets& targets) {
+  const ClusterMember& member = chosen->member;
   Json report = {{"command", "cluster drain"},
                  {"ok", false},
                  {"node_id", member.name},
                  {"state", name_of(NodeState::draining)},
                  {"tenants", Json::array()}};
-  bool complete = false;
-  if (targets.other_nodes) {
-    const StatusOr<bool> copied = hand_over_all(globals, member, &report["tenants"]);
-    if (!copied.ok()) return report_failure(globals, "cluster drain", copied.status());
-    complete = *copied;
-  }
-  if (targets.shared_tier) {
-    const bool published = publish_rest(globals, member, &report["shared_tier"]);
-    if (!targets.other_nodes) complete = published;
-  }
+  const StatusOr<bool> drained = drain_to(globals, chosen, targets, &report);
+  if (!drained.ok()) return report_failure(globals, "cluster drain", drained.status());
+  const bool complete = *drained;
   report["ok"] = complete;
   if (globals.json) {
     print_json(report);
   } else {
     std::printf("%s %s\n", shown_name(member.name).c_str(),
                 complete ? "is drained: restart it, remove it, or take it back with --undo"
-                         : "is still draining: run this again, or take it back with --undo");
+                         : "is still draining: remove the cause and run this again, or take it "
+                           "back with --undo");
   }
   return complete ? kExitOk : kExitNo;
 }
@@ -317,7 +349,7 @@ int change_state(const Globals& globals, const std::string& command, const Chose
 }
 
 int run_cluster_drain(const MemberArguments& arguments, const Globals& globals) {
-  const StatusOr<ChosenMember> chosen = choose_member(globals, arguments);
+  StatusOr<ChosenMember> chosen = choose_member(globals, arguments);
   if (!chosen.ok()) return report_failure(globals, "cluster drain", chosen.status());
   if (arguments.undo) {
     return change_state(globals, "cluster drain", *chosen, NodeState::up, "gets new prompts again");
@@ -331,7 +363,7 @@ int run_cluster_drain(const MemberArguments& arguments, const Globals& globals) 
     std::fflush(stdout);
   }
   await_view(globals, changed->view);
-  return drain_to(globals, chosen->member, *targets);
+  return drain_and_report(globals, &*chosen, *targets);
 }
 
 void mention_controller(const ChosenMember& chosen) {

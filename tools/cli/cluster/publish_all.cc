@@ -19,7 +19,7 @@ StatusOr<bool> has_shared_tier(const Globals& globals, const std::string& node) 
 
 PublishResult publish_all(const Globals& globals, const std::string& node) {
   const StatusOr<AdminCall> call = begin_admin_call(globals, node, true);
-  if (!call.ok()) return {0, call.status()};
+  if (!call.ok()) return {.status = call.status()};
   const auto stub = proto::TierAdmin::NewStub(call->channel);
   const auto stream = stub->PublishAll(call->context.get(), {});
   proto::PublishAllProgress step;
@@ -29,10 +29,11 @@ PublishResult publish_all(const Globals& globals, const std::string& node) {
   }
   const grpc::Status finished = stream->Finish();
   if (finished.error_code() == grpc::StatusCode::UNIMPLEMENTED) {
-    return {0, error(StatusCode::kFailedPrecondition,
-                     "node " + node + " cannot publish on request: upgrade it")};
+    return {.status = error(StatusCode::kFailedPrecondition,
+                            "node " + node + " cannot publish on request: upgrade it")};
   }
-  PublishResult result{step.published(), end_of_stream(finished, step.over(), node)};
+  PublishResult result{step.published(), step.lacking(),
+                       end_of_stream(finished, step.over(), node)};
   const auto code = static_cast<StatusCode>(step.code());
   if (code != StatusCode::kOk) result.status.update(error(code, step.message()));
   return result;
