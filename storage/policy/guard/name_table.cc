@@ -4,12 +4,13 @@
 
 namespace terrace {
 namespace {
-constexpr size_t kSlotsPerName = 2;
+constexpr double kSlotsPerName = 1.75;
 constexpr uint64_t kMixingFactor = 0x9E3779B97F4A7C15;
 constexpr int kHashBits = 32;
 }  // namespace
 
-NameTable::NameTable(uint32_t names_max) : slots_(kSlotsPerName * names_max + 1) {}
+NameTable::NameTable(uint32_t names_max)
+    : slots_(static_cast<size_t>(kSlotsPerName * names_max) + 1) {}
 
 /// The lowest bits of a sample's names are equal, and names may be numbers in sequence.
 size_t NameTable::first_slot(uint64_t name) const {

@@ -11,7 +11,7 @@ class NameTable {
  public:
   static constexpr uint32_t kNoItem = ~uint32_t{0};
 
-  /// The table must never have more than `names_max` names. It takes 24 bytes for each.
+  /// The table must never have more than `names_max` names. It takes 21 bytes for each.
   explicit NameTable(uint32_t names_max);
   /// kNoItem: the table does not have the name.
   uint32_t find(uint64_t name) const { return slots_[slot_of(name)].item; }

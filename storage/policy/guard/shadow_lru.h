@@ -19,7 +19,7 @@ class ShadowLru {
     with_twice,  // only a cache of twice the size has the object
     yes,
   };
-  /// Uses 56 bytes for each of `objects_max` objects.
+  /// Uses 53 bytes for each of `objects_max` objects.
   explicit ShadowLru(uint32_t objects_max = 8192);
   /// Sets the size of the real cache. Before, it is unlimited.
   void resize(uint64_t bytes);
