@@ -4,9 +4,9 @@
 
 #include "base/bytes.h"
 #include "base/limits.h"
-#include "base/raw_key.h"
 #include "proto/data.pb.h"
 #include "proto/message_kind.h"
+#include "proto/raw_key.h"
 
 namespace terrace {
 namespace {

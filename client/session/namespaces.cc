@@ -3,8 +3,8 @@
 #include <algorithm>
 
 #include "base/limits.h"
-#include "base/raw_key.h"
 #include "client/coded/planes.h"
+#include "proto/raw_key.h"
 
 namespace terrace {
 namespace {
