@@ -2,7 +2,9 @@
 // change of what its KV depends on. Method: pairs of names, and digests that must never change.
 #include "client/documents.h"
 
+#include <algorithm>
 #include <numeric>
+#include <random>
 #include <set>
 
 #include "client/testing/client_fixture.h"
@@ -61,6 +63,44 @@ TEST_F(DocumentsTest, chunks_have_token_ids_and_keys_that_no_prefix_has) {
   EXPECT_EQ(keys.size(), 3u + 3u + 2u);
   EXPECT_TRUE(document_keys(*client_, ns, document_root(tokens))->empty());
   EXPECT_EQ(document_keys(*client_, ns_, id).status().code(), StatusCode::kInvalidArgument);
+}
+
+Tokens random_text(size_t count) {
+  std::mt19937 random(count);
+  Tokens text(count);
+  for (uint32_t& token : text) token = static_cast<uint32_t>(random() % 50000);
+  return text;
+}
+
+TEST(AnchorTest, a_passage_has_its_anchors_in_every_text_that_contains_it) {
+  constexpr uint32_t kPassageTokens = kAnchorTokens + kAnchorWindow - 1;
+  const Tokens text = random_text(3000);
+  const std::vector<uint32_t> all = anchor_positions(text);
+  EXPECT_LT(all.size(), text.size() / 7);
+  for (uint32_t first = 0; first + kPassageTokens <= text.size(); ++first) {
+    const auto own = anchor_positions(std::span(text).subspan(first, kPassageTokens));
+    ASSERT_EQ(own.size(), 1u);
+    ASSERT_TRUE(std::binary_search(all.begin(), all.end(), first + own[0])) << first;
+  }
+  EXPECT_TRUE(anchor_positions(std::span(text).first(kPassageTokens - 1)).empty());
+  EXPECT_TRUE(anchor_positions({}).empty());
+}
+
+TEST(AnchorTest, a_repetitive_text_has_few_anchors) {
+  EXPECT_LE(anchor_positions(Tokens(1600, 7)).size(), 1600 / kAnchorWindow);
+}
+
+TEST(AnchorTest, the_positions_never_change) {
+  EXPECT_EQ(anchor_positions(random_text(80)), (std::vector<uint32_t>{2, 6, 18, 33, 39, 53}));
+}
+
+TEST_F(DocumentsTest, an_anchor_has_other_keys_under_another_salt) {
+  const Tokens text = random_text(kAnchorTokens + 1);
+  const auto first = std::span(text).first<kAnchorTokens>();
+  const auto last = std::span(text).last<kAnchorTokens>();
+  const ChunkKey key = *anchor_key(*client_, ns_, document_root({}), first);
+  EXPECT_NE(key, *anchor_key(*client_, ns_, document_root({}), last));
+  EXPECT_NE(key, *anchor_key(*client_, ns_, document_root({}, "salt"), first));
 }
 }  // namespace
 }  // namespace terrace

@@ -56,4 +56,19 @@ Fingerprint document_fingerprint(Fingerprint model);
 /// rank. kInvalidArgument: the namespace has no tokens_per_chunk. kNotFound: it is not open.
 StatusOr<std::vector<ChunkKey>> document_keys(const Client& client, NamespaceId ns,
                                               const DocumentId& document, uint32_t shard = 0);
+
+/// The tokens of an anchor: a short passage by which a document is found in a prompt.
+inline constexpr uint32_t kAnchorTokens = 20;
+/// Of so many consecutive positions, at least one begins an anchor.
+inline constexpr uint32_t kAnchorWindow = 16;
+
+/// The ascending positions at which the anchors of a text begin. A rolling hash of the tokens
+/// chooses them (winnowing; Schleimer et al., SIGMOD 2003). So two texts that share a passage of
+/// kAnchorTokens + kAnchorWindow - 1 tokens share an anchor in it. A shorter text has none. About
+/// one position in nine is chosen. At most 2^32 - 1 tokens.
+std::vector<uint32_t> anchor_positions(std::span<const uint32_t> tokens);
+/// The key of the anchor with these tokens, in a namespace of raw objects. `root` keeps users
+/// apart: a document_root() without a prefix. kNotFound: the namespace is not open.
+StatusOr<ChunkKey> anchor_key(const Client& client, NamespaceId ns, const DocumentId& root,
+                              std::span<const uint32_t, kAnchorTokens> tokens);
 }  // namespace terrace

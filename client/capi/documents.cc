@@ -57,3 +57,21 @@ int32_t terrace_document_keys(terrace_client* client, uint32_t ns, const terrace
   }
   return capi::report(found.status());
 }
+
+int32_t terrace_document_anchors(terrace_client* client, uint32_t ns, const terrace_document* root,
+                                 const uint32_t* tokens, uint32_t count, uint32_t* positions,
+                                 uint8_t* keys, uint32_t* found) {
+  const std::span<const uint32_t> text(tokens, count);
+  const terrace::DocumentId scope = capi::document_of(*root);
+  *found = 0;
+  for (const uint32_t position : terrace::anchor_positions(text)) {
+    const auto key = terrace::anchor_key(*client->client, terrace::NamespaceId{ns}, scope,
+                                         text.subspan(position).first<terrace::kAnchorTokens>());
+    if (!key.ok()) return capi::report(key.status());
+    positions[*found] = position;
+    std::memcpy(keys + size_t{*found} * sizeof(terrace::ChunkKey), &*key,
+                sizeof(terrace::ChunkKey));
+    ++*found;
+  }
+  return capi::report(terrace::ok_status());
+}

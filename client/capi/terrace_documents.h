@@ -35,6 +35,13 @@ TERRACE_API int32_t terrace_open_documents(terrace_client* client, const char* n
 TERRACE_API int32_t terrace_document_keys(terrace_client* client, uint32_t ns,
                                           const terrace_document* document, uint32_t shard,
                                           uint8_t* keys);
+/* Finds the anchors of a text: the passages of 20 tokens by which a document is found in a prompt.
+ * Writes their number to `found`, their first positions to `positions`, and their keys in the raw
+ * namespace `ns` to `keys`. Both must have room for `count` elements. `root` keeps users apart. */
+TERRACE_API int32_t terrace_document_anchors(terrace_client* client, uint32_t ns,
+                                             const terrace_document* root, const uint32_t* tokens,
+                                             uint32_t count, uint32_t* positions, uint8_t* keys,
+                                             uint32_t* found);
 /* NOLINTEND(modernize-use-using) */
 
 #ifdef __cplusplus

@@ -631,6 +631,10 @@ FUNCTIONS: dict[str, Any] = {
     ),
     "terrace_open_documents": (c_int32, [c_void_p, c_char_p, POINTER(Fingerprint), c_void_p]),
     "terrace_document_keys": (c_int32, [c_void_p, c_uint32, POINTER(Document), c_uint32, c_void_p]),
+    "terrace_document_anchors": (
+        c_int32,
+        [c_void_p, c_uint32, POINTER(Document), c_void_p, c_uint32, c_void_p, c_void_p, c_void_p],
+    ),
     "terrace_events_open": (c_int32, [c_void_p, c_char_p, POINTER(c_void_p)]),
     "terrace_events_read": (c_int32, [c_void_p, Cursor, c_uint32, POINTER(POINTER(EventBatch))]),
     "terrace_event_batch_free": (None, [POINTER(EventBatch)]),

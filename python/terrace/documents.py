@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Sequence
-from ctypes import c_uint8
+from ctypes import byref, c_uint8, c_uint32
 from dataclasses import dataclass
 
 from terrace import _abi
@@ -55,6 +55,22 @@ def _id_of(document: _abi.Document) -> DocumentId:
 def _c_document(document: DocumentId) -> _abi.Document:
     digest = (c_uint8 * KEY_BYTES).from_buffer_copy(document.digest)
     return _abi.Document(digest, document.tokens, QUALITIES.index(document.quality))
+
+
+def anchors_of(
+    index: Namespace, root: DocumentId, tokens: Sequence[int]
+) -> tuple[list[int], bytes]:
+    """The first positions of the anchors of a text, and their keys in `index`. An anchor is a
+    passage of 20 tokens, which a rolling hash chooses. Two texts that share 35 consecutive tokens
+    share an anchor. `root` keeps users apart. Does not use the network."""
+    packed = array("I", tokens)
+    positions = array("I", [0]) * len(packed)
+    keys = bytearray(KEY_BYTES * len(packed))
+    found = c_uint32()
+    text = packed.buffer_info()
+    results = positions.buffer_info()[0], _address(keys), byref(found)
+    check(index.client._call("document_anchors", index.id, _c_document(root), *text, *results))
+    return positions[: found.value].tolist(), bytes(keys[: KEY_BYTES * found.value])
 
 
 class Documents(Namespace):
