@@ -29,6 +29,13 @@ from vllm_rig import MODEL, LocalNode, Targets, ask, engine_on, forget, ingest, 
 
 DOCUMENTS, DOCUMENT_TOKENS, STEP_TOKENS = 6, 512, 512
 METHODS = ("none", "epic", "cacheblend", "query")
+METHODS_PERCENT = 15
+
+
+def params_of(ranges: list[Any], method: str) -> dict[str, Any]:
+    """`query` repairs as much as `cacheblend`, and no request hits the blocks of another."""
+    amount = {"amount": METHODS_PERCENT} if method == "query" else {}
+    return {"documents": ranges, "repair": method, "repair_anew": True, **amount}
 
 
 class Bench:
@@ -71,7 +78,7 @@ class Bench:
             if method == "full":
                 reply = ask(self.engine, tokens, salt=str(time.time_ns()), only=[])
             else:
-                reply = ask(self.engine, tokens, {"documents": ranges, "repair": method}, only=[])
+                reply = ask(self.engine, tokens, params_of(ranges, method), only=[])
                 # While NVMe is slow, the engine computes a part of the first document.
                 assert reply.reuse["tokens_computed"] < DOCUMENT_TOKENS, reply.reuse
             times.setdefault(method, []).append(reply.seconds)
@@ -89,7 +96,7 @@ class Bench:
         while not core.step():
             pass
         prompt: dict[str, Any] = {"prompt_token_ids": tokens}
-        params = {"documents": ranges, "repair": method}
+        params = params_of(ranges, method)
         if method == "full":
             prompt["cache_salt"], params = str(time.time_ns()), {}
         core.add_request("long", prompt, sampling(params))
@@ -131,7 +138,8 @@ class Bench:
                     if "kvlink" in methods:
                         ingest(self.engine, [], documents, "nvme", salt="kvlink")
                 for method, row in rows.items():
-                    params = {} if method == "full" else {"documents": ranges, "repair": method}
+                    params = params_of(ranges, method)
+                    params = {} if method == "full" else params
                     salt = method if method in ("full", "kvlink") else None
                     reply = ask(self.engine, tokens, params, keep_cache=True, salt=salt)
                     got = reply.log_probabilities

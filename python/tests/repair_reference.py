@@ -35,6 +35,7 @@ METHODS = (
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SEEDS = range(1000, 1008)
 RESULTS = pathlib.Path(__file__).with_suffix(".json")
+RESULTS_QUERY_PERCENT = 15
 WINDOW_TOKENS = 8  # of cacheclip
 
 
@@ -92,7 +93,8 @@ def best(scores, candidates, count):
 class Context:
     """A prompt up to the end of its last document. It keeps all that no question changes."""
 
-    def __init__(self, model, tokens, ranges):
+    def __init__(self, model, tokens, ranges, query_percent=25):
+        self.query_percent = query_percent
         assert model.dtype == torch.float32
         self.model, self.tokens = model, list(tokens)
         self.documents = [range(begin, end) for begin, end in ranges]
@@ -183,7 +185,7 @@ class Context:
         def first(count):
             return [position for each in self.moved for position in each[: count(each.start)]]
 
-        share = round(0.15 * len(self.inside))
+        share = round(len(self.inside) * (self.query_percent if method == "query" else 15) / 100)
         return {
             "none": list,
             "kvlink": list,
@@ -253,7 +255,7 @@ def _measure(model, tokenizer, seed):
     for number, question in enumerate(made.questions):
         tokens, ranges = layout(tokenizer, made.documents, question)
         end = ranges[-1][1]
-        context = context or Context(model, tokens[:end], ranges)
+        context = context or Context(model, tokens[:end], ranges, RESULTS_QUERY_PERCENT)
         label = tokenizer.encode(question.label, add_special_tokens=False)[0]
         row = {"seed": seed, "question": number, "token": label}
         row |= {"log_probability": {}, "repaired": {}}

@@ -15,13 +15,14 @@ from typing import Any
 
 from terrace.engines.core.documents.methods import ALIGNED, AMOUNT_RULE, METHODS, is_fraction
 from terrace.engines.core.documents.separator import SEPARATOR_RULE, is_separator, without_spaces
+from terrace.rag.lead import LEAD
 
 SEPARATOR = "\n\n=#=\n\n"
 # What the connector reads in kv_transfer_params
 _FIELDS = (
     "amount", "do_remote_decode", "do_remote_prefill", "document_count", "documents", "ingest",
-    "kv_scores", "max_load_tokens", "max_offload_tokens", "repair", "separator",
-    "shared_prefix", "store", "terrace", "terrace_prefill",
+    "kv_scores", "max_load_tokens", "max_offload_tokens", "repair", "repair_anew",
+    "separator", "shared_prefix", "store", "terrace", "terrace_prefill",
 )  # fmt: skip
 
 
@@ -44,7 +45,7 @@ def chat_request(
     """The arguments `messages` and `extra_body` for an OpenAI client. For a plain HTTP request,
     join "messages" and the fields of "extra_body" in one object.
 
-    Documents are found again if `system`, `separator` and `cache_salt` are those of their ingest.
+    Documents are found again if `cache_salt` is that of their ingest.
     `repair` is one of METHODS, by default the engine's. `params` are further fields of
     kv_transfer_params, such as store=True; an unknown one gives a warning. ValueError: a misspelled
     keyword, an unknown method, an empty salt, an amount between 0 and 1, or a separator that cannot
@@ -66,6 +67,9 @@ def chat_request(
     fields = {"separator": separator, "document_count": count} if count else {"documents": []}
     fields |= {"repair": repair, "amount": amount, **params}
     content = separator.join(["", *texts, question]).lstrip() if texts else question
+    is_for_any_prompt = params.get("ingest") and params.get("shared_prefix") is None
+    if texts and is_for_any_prompt and mark not in without_spaces(LEAD):
+        content = separator.join([LEAD, *texts, question])
     lead = [{"role": "system", "content": normalized(system)}] if system else []
     return {
         "messages": [*lead, {"role": "user", "content": content}],

@@ -29,7 +29,7 @@ EXAMPLES = """examples:
 
 Each file is one document. In a .jsonl file each line is one, and in a .json file each element of
 its array: a string, or an object with "text". Tables and formats such as PDF are refused.
-Requests find documents if terrace.rag.chat_request() gets the same system prompt, salt and texts.
+Requests with the same salt find the documents, in any prompt if the engine has document_reuse.
 Run the command again to resume. OPENAI_API_KEY holds the servers' key.
 
 exit codes: 0 all are stored, 1 some are not, 2 wrong usage or no usable server, 130 interrupted"""
@@ -225,7 +225,7 @@ def add_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -
         help="a vLLM server; may be repeated")  # fmt: skip
     add("--model", default="", help="the model's name; default: the server's model")
     system = parser.add_mutually_exclusive_group().add_argument
-    system("--system", default="", metavar="TEXT", help="the system prompt of later requests")
+    system("--system", default="", metavar="TEXT", help="a system prompt to compute them behind")
     system("--system-file", type=pathlib.Path, metavar="FILE", help="a file with that prompt")
     add("--separator", default=SEPARATOR, metavar="TEXT",
         help="the text between documents in a prompt; default: %(default)r")  # fmt: skip

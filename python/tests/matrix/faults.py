@@ -79,8 +79,8 @@ class Saboteur:
         a run, its key, and a list with its name."""
         load = self.last_load
         if isinstance(load, DocumentWork):
-            for namespace, shard in reversed(self._side.documents._finder._shards):
-                keys = b"".join(namespace.keys(each.in_path, shard) for each in load.sources)
+            for namespace, shard in reversed(self._side.documents._searcher.finders[0]._shards):
+                keys = b"".join(namespace.keys(each.in_path, shard) for each in load.fill.sources)
                 yield namespace, [(False, key, None) for key in each_key(keys)]
             return
         assert any(any(blocks.run_blocks) for blocks in load.blocks), "the load has no run"

@@ -31,9 +31,11 @@ NODE = ("--dram-bytes", "64MiB", "--slab-bytes", "64MiB", "--view-bytes-max", "1
 DEADLINE_SECONDS = 2.0
 RECOVERY_SECONDS = 45
 STORED_TOKENS = PREFIX_TOKENS // 32 * 32
-# In the same order each time, so their stored KV is exact.
-DOCUMENTS = [[10, 110], [112, 210], [210, STORED_TOKENS]]
-DOCUMENT_TOKENS = sum(end - begin for begin, end in DOCUMENTS)
+# It stays at its place, so its stored KV is exact.
+DOCUMENTS = [[10, STORED_TOKENS]]
+DOCUMENT_TOKENS = STORED_TOKENS - 10
+# A stored prefix would come before the documents.
+LOADS_DOCUMENTS = {"documents": DOCUMENTS, "repair": "none", "max_offload_tokens": 0}
 PREFILL_SECONDS = 20  # as the engine of a split believes
 FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
@@ -133,7 +135,7 @@ def engine_of(setup, folder, nodes, **more):
     if setup.form != "plain":
         engine.llm.collective_rpc(witness.watch, args=(folder,))
     if setup.mode == "documents":
-        engine.params = {"documents": DOCUMENTS, "repair": "none"}
+        engine.params = LOADS_DOCUMENTS
     if setup.mode in ("jump", "split"):
         side = engine.scheduler.connector._scheduler
         side._report_prefill = lambda *_: None
@@ -274,14 +276,23 @@ def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     return seen
 
 
+def ingest_documents(engine, prompt):
+    """Those that the engine's requests name."""
+    usual = engine.params
+    engine.params = {"documents": usual["documents"], "ingest": "memory"}
+    engine.ask([prompt], 1)
+    engine.params = usual
+
+
 def check_repair(engine, folder, seed):
     """The cases load exact KV. Here documents move, and all ranks must choose the same tokens."""
     lead, *documents = (random_tokens((seed, number), 60) for number in range(4))
     tokens, ranges = joined(lead, documents, [5, 6, 7, 8])
-    engine.params = {"documents": ranges, "store": True}
+    engine.params = {"documents": ranges, "max_offload_tokens": 0}
     replies = []
 
     def loads():
+        ingest_documents(engine, tokens)
         engine.forget()
         (reply,) = engine.ask([tokens], 1)
         replies.append(reply)
@@ -346,6 +357,9 @@ def until_stored(engine, prompt, tokens, tokens_out=1, each=lambda _: None):
     """Asks until the engine loads so many tokens without a failure. Returns how often it asked."""
     end = time.monotonic() + RECOVERY_SECONDS
     for attempt in itertools.count():
+        if engine.params:
+            ingest_documents(engine, prompt)
+            tokens = DOCUMENT_TOKENS
         engine.forget()
         failed = engine.counters().get("blocks_load_failed", 0)
         computed = engine.counters().get("tokens_computed_beside_loads", 0)
@@ -371,7 +385,7 @@ def read_all(setup, folder, seed, answers, nodes):
         for prompt in case.prompts(seed)[1]:
             asked = next_turn(prompt, answers)
             each = functools.partial(check, right=answers[tuple(asked)], setup=setup)
-            tokens = STORED_TOKENS if engine.params else (len(asked) - 1) // block * block
+            tokens = (len(asked) - 1) // block * block
             until_stored(engine, asked, tokens, NEXT_TOKENS, each)
     assert not engine.counters()["unexpected_errors"]
     if setup.form != "plain":

@@ -49,7 +49,11 @@ class Row:
 
 def ask(server: Server, documents: list[str], question: Question, method: str, row: Row) -> None:
     request = chat_request(
-        SYSTEM, documents, question.text, repair=None if method == FULL else method
+        SYSTEM,
+        documents,
+        question.text,
+        repair=None if method == FULL else method,
+        repair_anew=True,
     )
     request["messages"].append({"role": "assistant", "content": question.beginning})
     if method == FULL:  # with a salt of its own it finds no prefix

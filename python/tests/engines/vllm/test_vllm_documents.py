@@ -13,7 +13,7 @@ from terrace.local_node import LocalNode
 from terrace.rag import aligned_request, metis
 from terrace.retrieval import ChunkEmbeddings, DocumentIndex, StoredDocuments
 from transformers import AutoModelForCausalLM
-from vllm_checks import engine_on, scheduler_of, worker_side
+from vllm_checks import engine_on, scheduler_of, settle, worker_side
 from vllm_models import write_model_with_tokenizer
 from vllm_reuse import ask, forget, ingest, joined, random_tokens, sampling
 
@@ -99,7 +99,7 @@ def test_aligned_documents_differ_between_requests_only_in_their_first_block(
         )
         tokens, params = request["prompt"], request["extra_body"]["kv_transfer_params"]
         ranges = params["documents"]
-        if loaded:  # the knowledge tree gets this order, and must not be used
+        if loaded:  # exact variants get this order, and must not be used
             exact = ask(engine, tokens, {"documents": ranges, "repair": "cachecraft"})
             assert exact.reuse["exact"]
         reply = ask(engine, tokens, params)
@@ -178,13 +178,13 @@ def test_scattered_rows_over_exact_kv_are_exact(engine, oracle, documents):
 
     def as_if_moved(*arguments):
         made = work(*arguments)
-        made.sources[0].in_path = made.sources[0].in_moved_path
+        made.fill.sources[0].in_path = made.fill.sources[0].in_moved_path
         return made
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(source, "work", as_if_moved)
         reply, tokens, ranges = reuse(engine, documents)
-    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (len(document), 14)
+    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (len(document), 24)
     assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING
 
 
@@ -197,8 +197,8 @@ def test_a_moved_k_equals_a_fresh_one(engine):
     with side.guarded():
         side.run(tokens[32:], torch.tensor([1]), rows[:32], seen.append)
         side.run(tokens, torch.tensor([2, 3]), rows)
-        kv = torch.stack([torch.stack([each.plain_k, each.v]) for each in seen])
-        placer.place(kv, rows[32:], side.slots(torch.tensor([0, 4]), rows[32:]))
+        slots = side.slots(torch.tensor([0, 4]), rows[32:])
+        placer.place(0, [seen[0].plain_k, seen[0].v.contiguous()], rows[32:], slots)
     fresh, moved = side.cache(0)[3], side.cache(0)[4]  # layer 0 depends on no earlier token
     assert (moved - fresh).abs().max() <= 1e-6
     assert not torch.allclose(side.cache(0)[1], fresh, atol=0.1)
@@ -228,16 +228,19 @@ def test_the_first_block_of_a_short_prompt_is_not_exact_either(engine, documents
 
 
 @pytest.mark.parametrize("method", ["query", "cacheblend", "cacheclip", "epic"])
-def test_a_repeated_request_gets_the_same_answer(engine, documents, method):
-    """vLLM's own cache has all blocks but the one in which the last document ends."""
+@pytest.mark.parametrize("keep_cache", [True, False])
+def test_a_repeated_request_hits_its_own_blocks(engine, documents, method, keep_cache):
     ingest(engine, LEAD, documents)
-    first, tokens, ranges = reuse(engine, documents, repair=method)
-    assert len(tokens) // 32 * 32 < ranges[-1][1]
+    tokens, ranges = joined(LEAD, documents, 3 * QUESTION)
+    assert len(tokens) // 32 * 32 > ranges[-1][1]
+    params = {"documents": ranges, "repair": method}
+    first = ask(engine, tokens, params)
     assert first.reuse["tokens_repaired"]
-    for _ in range(2):
-        again, _, _ = reuse(engine, documents, keep_cache=True, repair=method)
-        assert again.differs_from(first.log_probabilities) < ROUNDING
-        assert (again.reuse["tokens_loaded"] == ALL) == (method != "epic")
+    settle(engine)
+    again = ask(engine, tokens, params, keep_cache=keep_cache)
+    assert again.differs_from(first.log_probabilities) < ROUNDING
+    assert again.cached == len(tokens) // 32 * 32
+    assert (again.reuse["tokens_loaded"], again.reuse["exact"]) == (0, False)
 
 
 def test_documents_outlive_the_date_of_the_chat_template(engine, oracle, documents):
@@ -248,42 +251,62 @@ def test_documents_outlive_the_date_of_the_chat_template(engine, oracle, documen
     assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING
 
 
-def test_another_question_gets_its_own_repair(engine, oracle, documents):
+def test_another_question_gets_its_own_repair_if_it_asks(engine, oracle, documents):
     ingest(engine, LEAD, documents)
     reuse(engine, documents)
     tokens, ranges = joined(LEAD, documents, QUESTION[::-1])
-    reply = ask(engine, tokens, {"documents": ranges}, keep_cache=True)
+    settle(engine)
+    saved = engine.counters()["blocks_saved"]
+    reply = ask(engine, tokens, {"documents": ranges, "repair_anew": True}, keep_cache=True)
     assert reply.differs_from(oracle(tokens, ranges, "query")[0]) < ROUNDING
+    settle(engine)
+    assert engine.counters()["blocks_saved"] == saved
 
 
-def test_a_known_path_of_the_knowledge_tree_is_exact(engine, oracle, documents):
+def test_documents_that_no_one_has_ingested_are_a_prefix(engine, oracle, documents):
+    saved = engine.counters()["documents_saved"]
     first, _, _ = reuse(engine, documents)
     assert (first.reuse["tokens_loaded"], first.reuse["tokens_computed"]) == (0, ALL)
-    reply, tokens, ranges = reuse(engine, [*documents[:3], documents[3][::-1]])
-    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (sum(LENGTHS[:3]), 0)
+    settle(engine)
+    reply, tokens, ranges = reuse(engine, [*documents, documents[3][::-1]])
+    assert (reply.cached, reply.reuse["exact"]) == (ranges[4][0] // 32 * 32, True)
     assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING
+    assert engine.counters()["documents_saved"] == saved
 
 
-def test_another_system_prompt_or_salt_finds_nothing(engine, documents):
+def test_another_system_prompt_finds_them_but_no_other_salt(engine, documents):
+    documents = [*documents, [9, 10, 11]]  # too short for an anchor
     ingest(engine, LEAD, documents)
-    for lead, salt in ((LEAD[1:], None), (LEAD, "another user")):
+    for lead, salt, loaded in ((LEAD[1:], None, ALL + 3), (LEAD, "another user", 0)):
         tokens, ranges = joined(lead, documents, QUESTION)
-        assert ask(engine, tokens, {"documents": ranges}, salt=salt).reuse["tokens_loaded"] == 0
-
-
-def test_the_separator_of_the_options_stores_and_finds_documents(engine, oracle, documents):
-    for order, loaded in ((documents[::-1], 0), (documents, ALL)):
-        tokens, ranges = joined([*LEAD, 300, 301], order, QUESTION, gap=(300, 301))
-        reply = ask(engine, tokens)
+        reply = ask(engine, tokens, {"documents": ranges}, salt=salt)
         assert reply.reuse["tokens_loaded"] == loaded
-        assert reply.differs_from(oracle(tokens, ranges, "query")[0]) < ROUNDING
+
+
+def test_documents_with_a_shared_prefix_are_only_for_requests_with_it(engine, documents):
+    tokens, ranges = joined(LEAD, documents, [])
+    params = {"documents": ranges, "shared_prefix": 5}
+    assert not ask(engine, tokens, params | {"ingest": "memory"}).reuse["error"]
+    assert reuse(engine, documents[::-1])[0].reuse["documents_found"] == 0
+    assert reuse(engine, documents, shared_prefix=5)[0].reuse["tokens_loaded"] == ALL
+
+
+def test_the_separator_of_the_options_finds_documents(engine, oracle, documents):
+    ingest(engine, [*LEAD, 300, 301], documents[::-1])
+    tokens, ranges = joined([*LEAD, 300, 301], documents, QUESTION, gap=(300, 301))
+    reply = ask(engine, tokens)
+    assert reply.reuse["tokens_loaded"] == ALL
+    assert reply.differs_from(oracle(tokens, ranges, "query")[0]) < ROUNDING
     assert ask(engine, tokens, {"documents": []}).reuse is None
 
 
 def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents):
     ingest(engine, LEAD, documents, "nvme")
     store.restart()
-    until(lambda: reuse(engine, documents)[0].reuse["tokens_loaded"] == ALL, "the node is back")
+    no_saves = {"max_offload_tokens": 0}
+    until(
+        lambda: reuse(engine, documents, **no_saves)[0].reuse["tokens_loaded"] == ALL, "it is back"
+    )
     store.restart()
     until(lambda: not reuse(engine, [LEAD, LEAD])[0].reuse["error"], "the node is back")
     tokens, ranges = joined(LEAD, documents, QUESTION)
@@ -292,7 +315,10 @@ def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents
         name, {"prompt_token_ids": tokens}, sampling({"documents": ranges})
     )
     side = scheduler_of(engine).connector._scheduler
-    ((known,), ((namespace, _),)) = side._states.values(), side.documents._finder._shards
+    ((known,), ((namespace, _),)) = (
+        side._states.values(),
+        side.documents._searcher.finders[0]._shards,
+    )
     until(lambda: known.documents.search.done, "the search ends")
     sources = known.documents.search.sources
     assert all(source.on_disk for source in sources)
@@ -349,7 +375,11 @@ def test_a_search_brings_ingested_documents_to_dram(engine, store, documents):
         ({"documents": "all"}, "documents is 'all'; it must be a list"),
         ({"documents": [[1.5, None]]}, "a document is [1.5, None]"),
         ({"documents": [[i, i + 1] for i in range(300)]}, "300 documents; at most 256"),
-        ({"documents": [[i, i + 1] for i in range(99)]}, "more memory than document_mib, 1"),
+        (
+            {"documents": [[i, i + 1] for i in range(99)], "store": True},
+            "more memory than document_mib, 1",
+        ),
+        ({"documents": [[10, 60]], "repair_anew": 1}, "repair_anew is 1; it must be true or false"),
         (
             {"documents": [[10, 60]], "repair": "magic"},
             "repair is 'magic'; it must be one of query",
@@ -393,7 +423,7 @@ def test_an_ingest_that_new_weights_end_does_not_claim_success(engine, documents
 
 
 def test_side_passes_keep_to_the_budget_beside_decoding(engine, oracle, documents, monkeypatch):
-    """Three requests compete for document_mib, and one of them is cancelled on its way."""
+    """Three requests compete for it, and one of them is cancelled on its way."""
     ingest(engine, LEAD, documents)
     forget(engine)
     side, core, rows = worker_side()._extra_passes._parts.side, engine.llm.llm_engine, []

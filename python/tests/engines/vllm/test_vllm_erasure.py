@@ -22,10 +22,12 @@ CHAT, _ = joined([*LEAD, *SEPARATOR], [random_tokens(i, 40) for i in range(3)], 
 REQUESTS = {
     "handover": (PLAIN_PROMPT, {"do_remote_decode": True}),
     "chat": (CHAT, {}),
-    "knowledge tree": (PLAIN_PROMPT, {"documents": RANGES}),
+    "named": (PLAIN_PROMPT, {"documents": RANGES}),
+    "stored": (PLAIN_PROMPT, {"documents": RANGES, "store": True}),
     "variants": (PLAIN_PROMPT, {"documents": RANGES, "repair": "cachecraft"}),
     "ingest": (PLAIN_PROMPT, {"documents": RANGES, "ingest": "memory"}),
 }
+STORING = ("stored", "variants", "ingest")  # the others store only their prefix
 all_requests = pytest.mark.parametrize("kind", REQUESTS)
 
 
@@ -90,7 +92,8 @@ def service(started):
 def test_a_purge_erases_all_that_a_request_has_stored(service, kind, option, fields):
     service.serve(kind, **fields)
     stored = service.stored()
-    assert any(("-documents-" in name) == (kind != "handover") for name in stored)
+    assert any("-documents-" in name for name in stored) == (kind in STORING)
+    assert any(name.endswith("-index") for name in stored) == (kind == "ingest")
     assert any(name.endswith("-notes") for name in stored) == (kind == "variants")
     service.purge(option, "customer", "--overwrite")
     assert service.stored() == []
@@ -99,9 +102,9 @@ def test_a_purge_erases_all_that_a_request_has_stored(service, kind, option, fie
 def test_a_purge_of_a_session_spares_documents_that_it_has_only_loaded(service):
     service.serve("ingest")
     loaded = service.engine.counters()["document_tokens_loaded"]
-    service.serve("knowledge tree", session_id="customer")
+    service.serve("named", session_id="customer")
     service.purge("--session", "customer")
-    service.serve("knowledge tree")
+    service.serve("named")
     assert service.engine.counters()["document_tokens_loaded"] - loaded == 2 * 140
 
 

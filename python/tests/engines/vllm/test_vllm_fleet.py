@@ -344,7 +344,7 @@ class FullBatch:
 
     def until_sent(self):
         """Returns the generations."""
-        waiting = self.side._watcher._waiting.values()
+        waiting = self.side._stage.watcher._waiting.values()
         until(lambda: self._core.step() and all(w.generations for w in waiting), "they are sent")
         return {generation for each in waiting for generation in each.generations}
 

@@ -9,7 +9,14 @@ from vllm_engine import FULL, import_engine, prompt, write_model
 from vllm_reuse import forget, random_tokens
 
 ONE, TOKENS = [prompt(0)], 2
-DOCUMENTS = {"kv_transfer_params": {"documents": [[10, 100], [100, 190]], "repair": "none"}}
+DOCUMENTS = {
+    "kv_transfer_params": {
+        "documents": [[10, 190]],
+        "repair": "none",
+        "store": True,
+        "repair_anew": True,
+    }
+}
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +43,7 @@ def use_all_features(node, model, right, hidden=None):
         probed_names() as probed,
         engine_on(node, model, options, kv_events_config=events) as engine,
     ):
-        for extra in (None, None, DOCUMENTS, DOCUMENTS):
+        for extra in (DOCUMENTS, DOCUMENTS, None, None):
             answer = engine.answer(ONE, TOKENS, extra_args=extra)
             assert (answer.tokens, answer.reasons) == (right, {"length"})
             forget(engine)
@@ -119,16 +126,3 @@ def test_an_unexpected_error_is_a_counted_miss(model, own_node, layerwise):
                 assert answer.cached <= [cached]
             engine.errors_expected = engine.counters()["unexpected_errors"]
         assert any("caches nothing: the connector cannot read" in line for line in log)
-
-
-def test_documents_take_no_more_than_half_of_what_vllm_has_left(monkeypatch):
-    """On a GPU, vLLM leaves a margin of 1 GiB and limits torch before it makes the connector."""
-    import torch
-    from terrace.engines.vllm.connector.extra_pass.device import Device
-
-    monkeypatch.setattr(torch.cuda, "mem_get_info", lambda _: (3 << 30, 80 << 30))
-    monkeypatch.setattr(torch.cuda, "get_per_process_memory_fraction", lambda _: 21 / 80)
-    monkeypatch.setattr(torch.cuda, "memory_reserved", lambda _: 20 << 30)
-    device = Device(torch.device("cuda:0"), late=False)
-    assert device.room_for(2 << 30) == 1 << 29
-    assert device.room_for(1 << 20) == 1 << 20

@@ -26,7 +26,10 @@ from vllm_watch import watched_model
 
 BESIDE = "extra passes beside loads"
 PROMPT = random_tokens(1, 200)
-DOCUMENTS = {"documents": [[10, 100], [100, 190]], "repair": "none"}
+# The first request stores the document, and later ones load it. It stays at its place, so its KV is
+# exact. A stored prefix would come before it.
+DOCUMENTS = {"documents": [[10, 190]], "repair": "none", "store": True, "repair_anew": True}
+NO_SAVES = {"max_offload_tokens": 0}
 OWN_EXCHANGE = r"allreduce|symm_mem|device_communicator|minimax_rms_norm|from vllm\.models"
 
 
@@ -69,7 +72,7 @@ def test_the_first_documents_set_them_up_beside_a_running_answer(model):
         front.add_request("other", {"prompt_token_ids": PROMPT[:150]}, sampling(max_tokens=24))
         (running,), engine.params = engine.scheduler.requests.values(), DOCUMENTS
         for loaded in (0, 180):
-            check(said := engine.alone(PROMPT), right)
+            check(said := engine.alone({"prompt_token_ids": PROMPT, "cache_salt": "new"}), right)
             assert (said.reuse["error"], said.reuse["tokens_loaded"]) == ("", loaded)
         assert list(running.output_token_ids) == other.tokens
         assert watch.calls_by_connector
@@ -104,6 +107,7 @@ def test_a_trial_passes_all_queues_and_fails_no_reset(model):
 def test_a_layer_whose_kv_is_zero_passes(model):
     with new_node() as node, watched_model() as watch, FamilyEngine(model, node) as engine:
         watch.model.model.layers[1].self_attn.qkv_proj.weight.data.zero_()
+        engine.params = NO_SAVES
         right, engine.params = engine.alone(PROMPT), DOCUMENTS
         check(said := engine.alone(PROMPT), right)
         assert (said.reuse["error"], engine.side.features.why_off("the cache")) == ("", "")
@@ -287,10 +291,12 @@ def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
         new_node() as node,
         FamilyEngine(model, node, tensor_parallel_size=2, max_num_batched_tokens=128) as engine,
     ):
+        engine.params = NO_SAVES
         right, other, faults = engine.alone(PROMPT), engine.alone([5, 6], 6), ["inside"]
         engine.params = DOCUMENTS
         if moment == "later":
             assert not engine.alone(PROMPT).reuse["error"]
+            engine.params = DOCUMENTS | NO_SAVES | {"store": False}
             faults = ["placing", "last layer", "inside", "before", "collective", "between"]
         for number, where in enumerate(faults, 1):
             engine.llm.collective_rpc(fail_once, args=(number % 2, where))
@@ -305,6 +311,7 @@ def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
             engine.errors_expected = 2 * 6
             # The other jobs of the same step need equal budgets on both ranks.
             engine.llm.collective_rpc(fail_once, args=(1, "last layer"))
+            engine.params = DOCUMENTS
             errors = [s.reuse["error"] for s in engine.ask([PROMPT[i:] for i in (1, 2, 3)], 1)]
             assert sum(map(bool, errors)) == 1, errors
             check(said := engine.alone(PROMPT), right)

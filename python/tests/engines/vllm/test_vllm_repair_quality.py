@@ -53,6 +53,8 @@ def test_a_method_agrees_with_its_reference(engine, prompts, method):
     salt, differences = method if method in ("mpic", "kvlink", "cachecraft") else None, []
     # MPIC's 32 tokens would repair these short documents whole. With 16 its reference is EPIC's.
     reference, amount = ("epic", {"amount": 16}) if method == "mpic" else (method, {})
+    if method == "query":
+        amount = {"amount": repair_reference.RESULTS_QUERY_PERCENT}
     values = [row["log_probability"] for row in ROWS]
     assert statistics.fmean(abs(each[reference] - each["full"]) for each in values) > DIFFERENCE_MAX
     for row, (tokens, ranges) in zip(ROWS, prompts, strict=True):
@@ -60,7 +62,7 @@ def test_a_method_agrees_with_its_reference(engine, prompts, method):
         if first:
             forget(engine)
             store(engine, tokens, ranges, method, salt)
-        params = {"documents": ranges, "repair": method, **amount}
+        params = {"documents": ranges, "repair": method, "repair_anew": True, **amount}
         reply = ask(engine, tokens, params, keep_cache=True, salt=salt, only=[row["token"]])
         if first:
             assert reply.reuse["tokens_loaded"] == sum(end - begin for begin, end in ranges)

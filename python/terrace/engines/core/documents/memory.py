@@ -1,4 +1,4 @@
-"""Document chunks in the memory of an engine's device, on their way to or from the nodes."""
+"""Document chunks in the memory of an engine, on their way to or from the nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,13 @@ import torch
 import terrace
 
 CHUNK_TOKENS = 32  # the last chunk of a document is padded, so larger ones would waste more
-_DTYPES = {"torch.float32": "f32", "torch.float16": "f16", "torch.bfloat16": "bf16"}
+_DTYPES = {
+    "torch.float32": "f32",
+    "torch.float16": "f16",
+    "torch.bfloat16": "bf16",
+    "torch.float8_e4m3fn": "fp8_e4m3",
+    "torch.float8_e5m2": "fp8_e5m2",
+}
 
 
 def chunks_of(tokens: int) -> int:
@@ -71,7 +77,8 @@ class DocumentMemory:
 
     def is_finite(self, document: int) -> bool:
         """Whether its KV has neither NaN nor infinity. Waits for the device."""
-        return bool(self.kv[:, :, self.rows(document)].sum(dtype=torch.float32).isfinite())
+        layers = self.kv[:, :, self.rows(document)]
+        return bool(torch.stack([layer.float().sum() for layer in layers]).isfinite().all())
 
     def seal(self, document: int, tokens: Sequence[int]) -> None:
         """Before a save: writes the token ids and the padding. Otherwise the padding would give the

@@ -12,8 +12,6 @@ from terrace.engines.core.documents.separator import SEPARATOR_RULE, is_separato
 from terrace.namespace import DURABILITIES
 
 DOCUMENTS_MAX = 256  # in one request
-# So many tokens after the last document choose the repair. They are computed twice.
-QUESTION_TOKENS_MAX = 256
 
 _METHODS = METHODS | {ALIGNED: METHODS["mepic"]}
 
@@ -26,24 +24,34 @@ class PlanError(ValueError):
 
 @dataclass(frozen=True)
 class DocumentPlan:
-    ranges: tuple[Range, ...]  # tokens [begin, end) of each document, ascending
-    question_end: int  # the tokens from the last document up to here choose the repair
+    ranges: tuple[Range, ...]  # tokens [begin, end) of each named document, ascending
     method: str
     amount: float
-    prefix: int  # documents are stored as computed behind so many tokens of the prompt
+    prefix: int  # the names of stored documents cover so many tokens of the prompt
     store: bool = False  # missing documents are computed behind the prefix, and stored
     ingest: str = ""  # the answer waits until they have this durability
+    # Documents are found by their content, whatever preceded them. An ingest allows that.
+    by_content: bool = False
+    searches_prompt: bool = False  # also outside of the named documents
+    is_implied: bool = False  # by the engine's options; the request names no documents
+    repairs_anew: bool = False  # it shares no approximate blocks with other requests
+    is_forced: bool = False  # the request has chosen its repair, whatever that costs
 
     @property
     def uses_tree(self) -> bool:
-        """Whether documents are loaded and stored as nodes of the knowledge tree, whose KV depends
-        on the documents before them."""
+        """Whether a document may be loaded as computed behind all that precedes it here. Earlier
+        releases stored documents like that, and Cache-Craft does."""
         return not self.ingest and self.method != ALIGNED
 
     @property
-    def repairs_a_share(self) -> bool:
-        """Whether the repair of a token depends on which other tokens are loaded."""
-        return _METHODS[self.method].unit == "percent"
+    def lead(self) -> int:
+        """Missing documents are computed behind so many tokens. An ingest also takes those behind
+        today's date, although the names of its documents leave them out."""
+        return self.ranges[0][0] if self.ingest and self.by_content else self.prefix
+
+    @property
+    def reads_question(self) -> bool:
+        return _METHODS[self.method].reads_question
 
 
 @dataclass(frozen=True)
@@ -53,6 +61,7 @@ class Defaults:
     separator: str
     method: str
     block_tokens: int
+    searches_prompts: bool = False
 
 
 def read_plan(
@@ -63,10 +72,11 @@ def read_plan(
     defaults: Defaults,
 ) -> DocumentPlan | None:
     """`cut` finds the documents between a separator. `undated` says how many of so many first
-    tokens precede today's date. None: the request names no documents. Raises PlanError."""
+    tokens precede today's date. None: the request reuses no documents. Raises PlanError."""
     implied = params.get("documents") is None and params.get("separator") is None
     ranges = _read_ranges(params, cut, defaults.separator)
-    if not ranges:
+    searches_prompt = implied and defaults.searches_prompts
+    if not ranges and not searches_prompt:
         if implied or params.get("documents") == []:
             return None
         raise PlanError("no document stands between two separators")
@@ -83,22 +93,57 @@ def read_plan(
         raise _wrong("amount", amount, f"0 to {most} {method.unit}" if most else f"0 for {name}")
     if is_fraction(amount):
         raise _wrong("amount", amount, AMOUNT_RULE)
+    first = ranges[0][0] if ranges else 0
     prefix = params.get("shared_prefix", 0)
-    if "shared_prefix" not in params and not method.alone:
-        prefix = undated(ranges[0][0])
-    if type(prefix) is not int or not 0 <= prefix <= ranges[0][0]:
-        raise _wrong("shared_prefix", prefix, f"0 to {ranges[0][0]}, the first document's start")
-    store, ingest = params.get("store", implied or name == ALIGNED), params.get("ingest", "")
-    if type(store) is not bool:
-        raise _wrong("store", store, "true or false")
+    if ranges and "shared_prefix" not in params and not method.alone:
+        prefix = undated(first)
+    if type(prefix) is not int or not 0 <= prefix <= first:
+        raise _wrong("shared_prefix", prefix, f"0 to {first}, the first document's start")
+    store, ingest = _read_storing(params, name)
+    if store and not ranges:
+        raise PlanError("it stores documents, but names none; give it documents or a separator")
+    by_content = "shared_prefix" not in params
+    if ingest:
+        name = "none"
+        amount = 0
+    else:
+        by_content &= finds_by_content(name) and not store
+    if not (ranges or by_content):
+        return None
+    return DocumentPlan(
+        tuple(ranges),
+        name,
+        amount,
+        prefix,
+        store,
+        ingest,
+        by_content=by_content,
+        searches_prompt=searches_prompt,
+        is_implied=implied,
+        repairs_anew=_read_flag(params, "repair_anew", False),
+        is_forced="repair" in params or "amount" in params,
+    )
+
+
+def finds_by_content(method: str) -> bool:
+    """False: the method needs KV that was computed in a way of its own."""
+    return method not in ("cachecraft", ALIGNED) and not _METHODS[method].alone
+
+
+def _read_flag(params: Mapping[str, Any], field: str, default: bool) -> bool:
+    value = params.get(field, default)
+    if type(value) is not bool:
+        raise _wrong(field, value, "true or false")
+    return value
+
+
+def _read_storing(params: Mapping[str, Any], method: str) -> tuple[bool, str]:
+    """DocumentPlan.store and DocumentPlan.ingest."""
+    store = _read_flag(params, "store", method == ALIGNED)
+    ingest = params.get("ingest", "")
     if ingest not in ("", *DURABILITIES):
         raise _wrong("ingest", ingest, f"one of {', '.join(DURABILITIES)}")
-    if ingest:
-        name, method, amount = "none", METHODS["none"], 0
-    end = ranges[-1][1]
-    if method.reads_question:
-        end = min(end + QUESTION_TOKENS_MAX, prompt_tokens - 1)
-    return DocumentPlan(tuple(ranges), end, name, amount, prefix, store or bool(ingest), ingest)
+    return store or bool(ingest), ingest
 
 
 def _wrong(field: str, value: object, wanted: str) -> PlanError:

@@ -68,6 +68,7 @@ class Prompt:
 
     plan: DocumentPlan
     sources: Sequence[Source]
+    question: range  # the tokens that choose the repair. No document lies behind its start
     loaded: torch.Tensor  # positions
     moved: torch.Tensor  # those of them whose KV was computed behind other tokens
     block_tokens: int
@@ -75,12 +76,16 @@ class Prompt:
     device: torch.device
 
     @property
+    def ranges(self) -> list[tuple[int, int]]:
+        return [(source.begin, source.end) for source in self.sources]
+
+    @property
     def count(self) -> int:
         """The tokens to repair, if the amount is in percent."""
         return min(round(len(self.loaded) * self.plan.amount / 100), len(self.moved))
 
     def moved_in(self, spans: Iterable[tuple[int, int]]) -> torch.Tensor:
-        wanted = torch.zeros(self.plan.question_end, dtype=torch.bool)
+        wanted = torch.zeros(self.question.stop, dtype=torch.bool)
         for begin, end in spans:
             wanted[begin:end] = True
         return self.moved[wanted[self.moved]]
@@ -108,10 +113,10 @@ def attention(
 def _by_question(prompt: Prompt, model: Model) -> Choice:
     """The tokens to which the question attends most, over all layers."""
     loaded = prompt.loaded.to(prompt.device)
-    scores = torch.zeros(prompt.plan.question_end, device=prompt.device)
+    scores = torch.zeros(prompt.question.stop, device=prompt.device)
 
     def watch(seen: Seen) -> None:
-        question = (seen.positions >= prompt.plan.ranges[-1][1]).nonzero()[:, 0]
+        question = (seen.positions >= prompt.question.start).nonzero()[:, 0]
         if len(question):
             for _, each in attention(seen, question, model.stored_k(seen.layer, loaded), loaded):
                 scores[loaded] += each.sum(0)
@@ -123,7 +128,7 @@ def _by_question(prompt: Prompt, model: Model) -> Choice:
 def _by_deviation(prompt: Prompt, model: Model) -> Choice:
     """CacheBlend: the tokens whose V in an early layer is farthest from that of a full prefill."""
     layer, moved = min(_CHECK_LAYER, prompt.layers - 1), prompt.moved.to(prompt.device)
-    scores = torch.zeros(prompt.plan.question_end, device=prompt.device)
+    scores = torch.zeros(prompt.question.stop, device=prompt.device)
 
     def watch(seen: Seen) -> None:
         if seen.layer == layer:
@@ -141,7 +146,7 @@ def _by_auxiliary_model(prompt: Prompt, model: Model) -> Choice:
     moved = set(prompt.moved.tolist())
     windows = [
         (first, min(first + _WINDOW_TOKENS, end))
-        for begin, end in prompt.plan.ranges
+        for begin, end in prompt.ranges
         for first in range(begin, end, _WINDOW_TOKENS)
         if first in moved
     ]
@@ -158,13 +163,13 @@ def _nothing(prompt: Prompt) -> torch.Tensor:
 def _first_tokens(prompt: Prompt) -> torch.Tensor:
     """EPIC and MPIC: a document's first tokens draw attention, as if they began the prompt."""
     count = int(prompt.plan.amount)
-    return prompt.moved_in((begin, min(begin + count, end)) for begin, end in prompt.plan.ranges)
+    return prompt.moved_in((begin, min(begin + count, end)) for begin, end in prompt.ranges)
 
 
 def _first_block(prompt: Prompt) -> torch.Tensor:
     """MEPIC: a document's tokens in its first block of the KV cache."""
     size = prompt.block_tokens
-    spans = ((begin, min((begin // size + 1) * size, end)) for begin, end in prompt.plan.ranges)
+    spans = ((begin, min((begin // size + 1) * size, end)) for begin, end in prompt.ranges)
     return prompt.moved_in(spans)
 
 
@@ -173,7 +178,7 @@ def _by_old_context(prompt: Prompt) -> torch.Tensor:
     computed. The more those documents differ from the present ones, the more tokens."""
     chosen = [prompt.moved[:0]]
     before: list[bytes] = []
-    for (begin, end), source in zip(prompt.plan.ranges, prompt.sources, strict=True):
+    for (begin, end), source in zip(prompt.ranges, prompt.sources, strict=True):
         if (variant := source.variant) is not None:
             share = variant.share_to_repair(before, prompt.plan.amount / 100)
             outward = torch.tensor(variant.outward.tolist())

@@ -8,14 +8,17 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
 import terrace
 from terrace import DocumentId, Operation, Place, Status
 from terrace.batching import split_keys
+from terrace.engines.core.documents.host_buffers import registered
+from terrace.engines.core.documents.memory import CHUNK_TOKENS, chunks_of
 from terrace.engines.core.documents.plan import DocumentPlan
 from terrace.engines.core.documents.variants import MARK_BYTES, Variant
+from terrace.operation import TIERS_OF_MASK
 
 Waits = Generator[list[Operation], None, None]
 
@@ -24,17 +27,22 @@ _OVERLAP_MIN = 0.5  # with less, a document gets one more variant while it has r
 
 @dataclass
 class Source:
-    """The names of one document, and what the nodes have of them."""
+    """One document of a prompt, or a passage of one: its names, and what the nodes have of them."""
 
-    alone: DocumentId  # as computed directly behind the shared prefix
-    in_path: DocumentId  # behind all that precedes it here: a node of the knowledge tree
-    in_moved_path: DocumentId  # the same, if some of that was moved
+    begin: int  # its first token in the prompt
+    end: int
+    alone: DocumentId  # as computed directly behind the shared prefix, or by its ingest
+    in_path: DocumentId | None = None  # behind all that precedes it here
+    in_moved_path: DocumentId | None = None  # the same, if some of that was moved
+    offset: int = 0  # the stored document's tokens before `begin`
     alone_place: Place | None = None
     path_place: Place | None = None
-    found: DocumentId | None = None  # the one to load; the nodes have at least its first chunk
+    found: DocumentId | None = None  # the one to load; the nodes have some of its chunks
     found_place: Place | None = None
-    whole: bool = False  # they have all its chunks
-    on_disk: bool = False  # some of them are not in memory
+    stored_chunks: int = 0  # that they have, of those with its tokens
+    stored_end: int = 0  # the position in the prompt at which the last of those ends
+    width: int = 1  # a stored token has so many times the bytes of a token in the engine's cache
+    on_disk: bool = False  # some of its chunks are not in memory
     variant: Variant | None = None  # its notes, if `found` is a variant
     free_slot: int | None = None  # for the notes of a new variant
 
@@ -42,23 +50,56 @@ class Source:
     def mark(self) -> bytes:
         return self.alone.digest[:MARK_BYTES]
 
-    def take(self, name: DocumentId, results: list[terrace.Result]) -> None:
-        """`results`: of its lookup, on each shard."""
-        self.found, self.found_place, self.whole = name, results[0].place, _whole(results)
-        tiers = {info.tiers[:1] for result in results for info in result.infos}
+    @property
+    def chunks(self) -> range:
+        """Those of the stored document that have its tokens."""
+        return range(self.offset // CHUNK_TOKENS, chunks_of(self.offset + self.end - self.begin))
+
+    @property
+    def whole(self) -> bool:
+        return self.stored_chunks == len(self.chunks)
+
+    @property
+    def is_named(self) -> bool:
+        """By its request. Otherwise a search has found it by its content."""
+        return self.in_moved_path is not None
+
+    def stored_tokens(self, first: int) -> range:
+        """The positions from `first` on that are worth a load."""
+        return range(max(self.begin, first), self.stored_end)
+
+    def take(self, name: DocumentId, results: list[terrace.Result], width: int) -> None:
+        """`results`: of the lookup of all chunks of the stored document, on each shard. Has no
+        effect unless they have more of its tokens than it has found so far."""
+        results = [result.part(self.chunks.start, self.chunks.stop) for result in results]
+        codes = zip(self.chunks, *(result.codes for result in results), strict=True)
+        stored = [chunk for chunk, *of_shards in codes if not any(of_shards)]
+        if len(stored) <= self.stored_chunks:
+            return
+        self.found = name
+        self.found_place = results[0].place
+        self.stored_chunks = len(stored)
+        self.stored_end = min(self.end, self.begin - self.offset + (stored[-1] + 1) * CHUNK_TOKENS)
+        self.width = width
+        tiers = {TIERS_OF_MASK[mask][:1] for result in results for mask in result.tier_masks}
         self.on_disk = bool(tiers & {("nvme",), ("shared",)})
 
 
 def name_documents(plan: DocumentPlan, tokens: Sequence[int], extra: bytes) -> list[Source]:
     """`extra`: as in DocumentId.root()."""
+    if not plan.ranges:
+        return []
     shared = DocumentId.root(tokens[: plan.prefix], extra)
+    quality = "exact" if plan.lead == plan.prefix else "approximate"
     at = plan.ranges[0][0]
     path, sources = DocumentId.root(tokens[:at], extra), []
     for begin, end in plan.ranges:
         path = path.then(tokens[at:begin]) if at < begin else path
         own = tokens[begin:end]
-        sources.append(Source(shared.then(own), path.then(own), path.then(own, "approximate")))
-        path, at = sources[-1].in_path, end
+        moved = path.then(own, "approximate")
+        path = path.then(own)
+        sources.append(Source(begin, end, shared.then(own, quality), path, moved))
+        at = end
     return sources
 
 
@@ -71,7 +112,10 @@ class DocumentFinder:
         shards: Sequence[tuple[terrace.Documents, int]],
         deadline: float,
         variants_max: int,
+        width: int = 1,
     ) -> None:
+        """`width`: Source.width of their documents."""
+        self._width = width
         self._client = client
         self._shards = shards
         self._deadline = deadline
@@ -81,32 +125,43 @@ class DocumentFinder:
         self._notes = client.namespace(f"{first.name}-notes", about)
 
     def find(self, plan: DocumentPlan, sources: list[Source], tags: terrace.Retention) -> Waits:
-        """Fills in the sources."""
+        """Fills in the sources of name_documents()."""
+        paths = [source.in_path for source in sources if source.in_path is not None]
         # Most paths are new, so they would spoil the nodes' hit ratio.
-        path = self._look_up([source.in_path for source in sources], tags, counted=False)
+        path = self._look_up(paths, tags, counted=False)
         if plan.method == "cachecraft":
             yield from self._choose_variants(sources, path)
         wanted = [source.variant.name if source.variant else source.alone for source in sources]
         lookups = [self._look_up([name], tags, counted=True) for name in wanted]
         yield [path, *lookups]
-        on_path = self._results(path, [source.in_path for source in sources])
+        on_path = self._results(path, paths)
         for source, name, lookup, exact in zip(sources, wanted, lookups, on_path, strict=True):
             (other,) = self._results(lookup, [name])
             source.alone_place, source.path_place = other[0].place, exact[0].place
-            if _whole(exact) and plan.uses_tree:
+            if _whole(exact) and plan.uses_tree and source.in_path is not None:
                 source.variant = source.free_slot = None
-                source.take(source.in_path, exact)
+                source.take(source.in_path, exact, self._width)
             elif source.variant is not None and _whole(other):
                 source.free_slot = None
-                source.take(name, other)
+                source.take(name, other, self._width)
             elif plan.method == "cachecraft":
                 source.variant = None
-            elif all(result.codes[0] == Status.OK for result in other):
-                source.take(name, other)
+            else:
+                source.take(name, other, self._width)
+
+    def find_ingested(self, sources: list[Source], tags: terrace.Retention) -> Waits:
+        """Fills in sources that only have the name of their ingest."""
+        names = dict.fromkeys(source.alone for source in sources)
+        lookups = {name: self._look_up([name], tags, counted=True) for name in names}
+        yield list(lookups.values())
+        for source in sources:
+            (results,) = self._results(lookups[source.alone], [source.alone])
+            source.take(source.alone, results, self._width)
 
     def prefetch(self, sources: list[Source]) -> Waits:
         """Brings what find() has found to DRAM, while its request waits for its turn."""
-        names = [source.found for source in sources if source.found and source.on_disk]
+        own = (source for source in sources if source.width == self._width)
+        names = [source.found for source in own if source.found and source.on_disk]
         operations = []
         with contextlib.suppress(terrace.Error):  # the load then reads the slower tier
             for name, (namespace, shard) in itertools.product(names, self._shards):
@@ -121,7 +176,7 @@ class DocumentFinder:
         assert source.free_slot is not None
         key, notes = self._notes_key(source, source.free_slot), bytearray(variant.pack())
         yield [self._notes.erase(key)]
-        with self._registered(notes):
+        with registered(self._client, notes):
             yield [self._notes.put(key, [notes], retention=retention)]
 
     def _look_up(
@@ -160,7 +215,7 @@ class DocumentFinder:
         sizes = [Variant.packed_bytes(source.alone.tokens) for source in sources]
         memory = bytearray(sum(sizes) * len(self._slots))
         rest, buffers, fetches = memoryview(memory), [], []
-        with self._registered(memory):
+        with registered(self._client, memory):
             for source, size in zip(sources, sizes, strict=True):
                 buffers.append([rest[slot * size :][:size] for slot in self._slots])
                 rest = rest[size * len(self._slots) :]
@@ -180,15 +235,6 @@ class DocumentFinder:
                 _, slot = min((each.share_to_repair(now, 1), i) for i, each in stored.items())
                 if source.free_slot is None or stored[slot].overlap(now) >= _OVERLAP_MIN:
                     source.variant, source.free_slot = stored[slot], slot
-
-    @contextlib.contextmanager
-    def _registered(self, memory: bytearray) -> Iterator[None]:
-        self._client.register(memory)
-        try:
-            yield
-        finally:
-            with contextlib.suppress(terrace.Error):  # the client is closed
-                self._client.unregister(memory)
 
 
 def _whole(results: list[terrace.Result]) -> bool:

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import terrace
+from terrace.engines.core.documents.fill import Fill
 from terrace.engines.core.documents.plan import DocumentPlan
-from terrace.engines.core.documents.search import Source
 from terrace.engines.core.documents.variants import Variant
 from terrace.engines.core.features import Features
 from terrace.engines.core.identity.records import Identity
@@ -132,13 +132,14 @@ class Load:
 class DocumentWork:
     request: str
     plan: DocumentPlan
-    sources: list[Source]
-    tokens: Sequence[int]  # up to plan.question_end
+    fill: Fill
+    tokens: Sequence[int]  # up to the end of the fill
     table: list[int]  # the request's blocks
-    start: int  # tokens that vLLM's own cache has
+    start: int  # tokens that vLLM's own cache has, or that a Load of the same step brings
     retention: terrace.Retention
+    extra: bytes  # as in DocumentId.root()
     hurries: bool  # it computes while loads are late
-    may_store: bool
+    stores: bool  # it makes documents for the nodes
 
 
 @dataclass
@@ -152,9 +153,11 @@ class DocumentOutcome:
     tokens_computed: int = 0  # in place of loading them
     error: str = ""
     variants: dict[int, Variant] = field(default_factory=dict)  # new ones, by document
+    tokens_kept: int = 0  # loaded from the nodes, and not repaired
 
     def for_response(self) -> dict[str, Any]:
-        return {"reuse": {name: value for name, value in vars(self).items() if name != "variants"}}
+        internal = "variants", "tokens_kept"
+        return {"reuse": {name: each for name, each in vars(self).items() if name not in internal}}
 
 
 class SaveOrder(enum.Enum):
@@ -225,8 +228,9 @@ class NamespaceSpec:
 class Abilities:
     """What a worker can do with extra passes."""
 
-    documents: NamespaceSpec | None = None
-    document_chunks_max: int = 0  # of one request
+    # By Source.width. The first one has the type of the engine's cache.
+    documents: Mapping[int, NamespaceSpec] = field(default_factory=dict)
+    document_chunks_max: int = 0  # of one request that stores documents
     inputs: NamespaceSpec | None = None  # layer inputs
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from terrace.engines.core import options as adapters
 from terrace.engines.core.documents.methods import DEFAULT_METHOD, METHODS
+from terrace.engines.core.documents.plan import finds_by_content
 from terrace.engines.core.documents.separator import SEPARATOR_RULE, is_separator
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.features import Features
@@ -39,6 +40,7 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "side_pass": adapters.FLAG,
     "allow_untested_release": adapters.FLAG,
     "layer_inputs": (lambda value: type(value) is bool or value == "auto", 'true, false or "auto"'),
+    "document_reuse": adapters.FLAG,
     "document_separator": (lambda value: value == "" or is_separator(value), SEPARATOR_RULE),
     "document_repair": (lambda value: value in list(METHODS), f"one of {', '.join(METHODS)}"),
     "document_variants": (lambda value: type(value) is int and 1 <= value <= 16, "1 to 16"),
@@ -76,10 +78,12 @@ class Options:
     # Whether to store and load layer inputs where they are smaller than KV. "auto": while the link
     # is so slow that they pay. They need side_pass, which this option turns on if it is given.
     layer_inputs: bool | str = "auto"
+    # True: every prompt reuses the ingested documents that it contains, approximately.
+    document_reuse: bool = False
     # Every prompt with this text reuses the documents between its occurrences, approximately.
     document_separator: str = ""
     document_repair: str = DEFAULT_METHOD  # of requests that name none
-    document_mib: int = 2048  # of the device's memory, for the documents of all waiting requests
+    document_mib: int = 2048  # of host memory, for the documents that requests are storing
     document_variants: int = 3  # of each document, for "cachecraft"
     # vLLM servers that ingest the missing documents of requests that have waited so many seconds.
     document_generators: str = ""
@@ -107,6 +111,11 @@ class Options:
         return self.kv_form == "hot"
 
     @property
+    def needs_side_passes(self) -> bool:
+        """So their probation begins with the engine, not with the first request for documents."""
+        return bool(self.side_pass) or self.document_reuse
+
+    @property
     def form(self) -> str:
         """For the client's calls. Plain namespaces ignore it."""
         return "exact" if self.kv_form == "plain" else self.kv_form
@@ -125,6 +134,12 @@ class Options:
             raise ValueError(
                 f"Terrace: an engine with the role {own['role']} cannot only {own['access']}; "
                 'set access to "both"'
+            )
+        method = own.get("document_repair", DEFAULT_METHOD)
+        if own.get("document_reuse") and not finds_by_content(method):
+            raise ValueError(
+                f"Terrace: the document_repair {method} uses no ingested documents, so "
+                "document_reuse would find none; choose another method"
             )
         rest = {name: value for name, value in given.items() if name not in _OWN}
         own["ignore_options"] = ignored_options(rest.pop("ignore_options", ()))

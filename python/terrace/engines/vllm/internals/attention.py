@@ -19,21 +19,29 @@ _APPLY_ROPE = "apply_rotary_pos_emb"  # a function beside each model of transfor
 
 
 @contextlib.contextmanager
-def before_forward(module: Any, call: Callable[..., None]) -> Iterator[None]:
-    """Calls call(arguments) before each forward(). A hook of torch would miss direct calls."""
-    own, forward = vars(module).get("forward"), module.forward
-
-    def watched(*arguments: Any, **named: Any) -> Any:
-        call(*arguments, **named)
-        return forward(*arguments, **named)
-
-    module.forward = watched
+def replaced_forward(module: Any, forward: Callable[..., Any]) -> Iterator[None]:
+    """A hook of torch would miss direct calls."""
+    own = vars(module).get("forward")
+    module.forward = forward
     try:
         yield
     finally:
         del module.forward
         if own is not None:
             module.forward = own
+
+
+def before_forward(
+    module: Any, call: Callable[..., None]
+) -> contextlib.AbstractContextManager[None]:
+    """Calls call(arguments) before each forward()."""
+    forward = module.forward
+
+    def watched(*arguments: Any, **named: Any) -> Any:
+        call(*arguments, **named)
+        return forward(*arguments, **named)
+
+    return replaced_forward(module, watched)
 
 
 class OwnAttention:

@@ -71,6 +71,9 @@ class BlockPool:
     def has_cached_blocks(self) -> bool:
         return len(self._pool.cached_block_hash_to_block) > 0
 
+    def has_cached_block(self, block_hash: bytes, group: int) -> bool:
+        return self._pool.get_cached_block(block_hash, [group]) is not None
+
     def tables(self, request_id: str) -> Sequence[Table]:
         """Of each group. They are vLLM's own lists, so reading a slice costs only that slice."""
         tables: Sequence[Table] = self._manager.get_blocks(request_id).blocks

@@ -161,7 +161,10 @@ _NEEDS = {
     + behind("vllm.v1.request:", "RequestStatus"),
     INPUTS: behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(f"{_CONTEXT}ForwardContext.", "slot_mapping skip_compiled"),
-    DOCUMENTS: behind(_REQUEST, "cache_salt resumable"),
+    DOCUMENTS: behind(_REQUEST, "cache_salt resumable _block_hasher update_block_hashes")
+    + behind(_REQUEST, "prefill_stats num_preemptions")
+    + behind("vllm.v1.core.sched.scheduler:Scheduler.", "connector_prefix_cache_stats")
+    + behind("manager.block_pool.", "get_cached_block"),
     EVENTS: behind(f"{_BASE}KVConnectorBase_V1.", "take_events")
     + behind("vllm.distributed.kv_events:", "BlockStored BlockRemoved")
     + behind(_UTILS, "generate_block_hash_extra_keys maybe_convert_block_hash")

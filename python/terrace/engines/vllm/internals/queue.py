@@ -20,6 +20,7 @@ class WaitingQueue:
         self._scheduler, self._manager = scheduler, manager
         self.is_closed = False
         self._spared: dict[str, int] = {}  # blocks, by request
+        self._further: dict[str, int] = {}  # slots, by request
         self._allocate: Any = None  # vLLM's own function, while this one stands in for it
 
     def queues(self) -> list[Collection[Any]]:
@@ -62,10 +63,18 @@ class WaitingQueue:
             self._spared[request_id] = blocks
             self._stand_in()
 
+    def add_slots(self, request_id: str, tokens: int) -> None:
+        """In this step, the request's load gets blocks for so many further tokens, as far as the
+        model's length allows. They stay with the request."""
+        if self._keeps_order:
+            self._further[request_id] = tokens
+            self._stand_in()
+
     def end_step(self) -> None:
         if self._allocate is not None:
             self._manager.allocate_slots, self._allocate = self._allocate, None
             self.is_closed, self._spared = False, {}
+            self._further = {}
 
     def _stand_in(self) -> None:
         if self._allocate is None:
@@ -76,6 +85,8 @@ class WaitingQueue:
             return None
         if "reserved_blocks" in named:
             named["reserved_blocks"] += self._spared.get(request.request_id, 0)
+        if "num_lookahead_tokens" in named:
+            named["num_lookahead_tokens"] += self._further.pop(request.request_id, 0)
         return self._allocate(request, *more, **named)
 
     def restart(self, vllm_request: Any) -> None:

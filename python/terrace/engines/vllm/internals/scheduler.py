@@ -3,6 +3,7 @@ read a Request."""
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import math
 import os
@@ -15,7 +16,7 @@ from typing import Any
 from terrace.engines.core.callers import find_in_callers
 from terrace.engines.core.features import CACHE, Features, Refusal
 from terrace.engines.core.search.rules import GroupRule, ResumeRule
-from terrace.engines.vllm.internals import needs
+from terrace.engines.vllm.internals import interface, needs
 from terrace.engines.vllm.internals.blocks import BlockPool
 from terrace.engines.vllm.internals.groups import block_tokens_of, rule_of
 from terrace.engines.vllm.internals.identity import lookahead_tokens
@@ -109,6 +110,24 @@ class Request:
             self.cache_salt = tag.hex() + (self.cache_salt or "")
         for i in range(max(0, min(first, len(hashes) - 1)), len(hashes)):
             hashes[i] = hashlib.sha256(tag + bytes(hashes[i])).digest()
+
+    def translate_hashes(self, table: bytes, first: int) -> None:
+        """Replaces each hash from `first` on with its bytes.translate(table), also those that come
+        later. Unlike with rename_blocks(), a hash then does not depend on `first`, nor on the
+        length of the prompt."""
+        twin = copy.copy(self.theirs)  # shares the list of tokens, which grows
+        twin.block_hashes = list(self.block_hashes)
+
+        def new_hashes(theirs: Any) -> list[bytes]:
+            twin.update_block_hashes()
+            count = len(theirs.block_hashes)
+            exact = twin.block_hashes[count:first]
+            others = twin.block_hashes[max(count, first) :]
+            return [*exact, *(each.translate(table) for each in others)]
+
+        self.theirs._block_hasher = new_hashes
+        del self.block_hashes[first:]
+        self.theirs.update_block_hashes()
 
     @property
     def num_tokens_max(self) -> int:
@@ -348,6 +367,23 @@ class Scheduler:
             if rule.draft_window:
                 manager = self.managers[rule.group]
                 manager.remove_skipped_blocks(request.request_id, request.num_prompt_tokens)
+
+    def count_hits(self, request: Request, tokens: int) -> None:
+        """Corrects the request's external hit in vLLM's statistics by so many tokens. vLLM's
+        counters cannot fall, so a negative number must come just before vLLM counts the hit."""
+        stats = self._scheduler.connector_prefix_cache_stats
+        if stats is None or request.theirs.num_preemptions:
+            return
+        stats.hits += tokens
+        if hasattr(stats, "hits_by_source"):  # since 0.34
+            for source, count in interface.hit_sources({"external_unspecified": tokens}).items():
+                stats.hits_by_source[source] = stats.hits_by_source.get(source, 0) + count
+
+    def set_cached_tokens(self, request: Request, loaded: int) -> None:
+        """Before its first token: its response reports so many tokens as loaded."""
+        own = request.theirs.prefill_stats
+        if own is not None and not request.theirs.num_preemptions:
+            own.set(request.num_prompt_tokens, own.num_local_cached_tokens, loaded)
 
     def vocabulary(self) -> int:
         return int(self._config.model_config.get_vocab_size())

@@ -18,7 +18,7 @@ from terrace.engines.core.documents.memory import KvShape
 from terrace.engines.core.documents.repair import Seen, Watcher
 from terrace.engines.core.features import Refusal
 from terrace.engines.vllm.internals import groups
-from terrace.engines.vllm.internals.attention import attentions_of, before_forward
+from terrace.engines.vllm.internals.attention import attentions_of, before_forward, replaced_forward
 from terrace.engines.vllm.internals.model_tensors import ModelTensors
 from terrace.engines.vllm.internals.ranks import has_known_collectives
 from terrace.engines.vllm.internals.worker import Layer, Worker
@@ -40,12 +40,11 @@ def engine_refusal(worker: Worker) -> str:
     context = getattr(parallel, "prefill_context_parallel_size", 1)
     unsupported = {
         "pooling": model.runner_type != "generate",
-        "LoRA": config.lora_config is not None,
+        "LoRA with experts": config.lora_config is not None and experts,
         "speculative decoding": config.speculative_config is not None,
         "pipeline parallelism": parallel.pipeline_parallel_size > 1,
         "context parallelism": context * parallel.decode_context_parallel_size > 1,
         "data-parallel experts": parallel.data_parallel_size > 1 and experts,
-        "models for images or sound": model.is_multimodal_model,
         "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
         "layers without K and V": None in layers,
         "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
@@ -53,6 +52,21 @@ def engine_refusal(worker: Worker) -> str:
         "MLA": any(each and each.latent for each in layers),
         f"{kind.__name__} with tensor parallelism": lacks_votes,
     }
+    return _first_unsupported(unsupported)
+
+
+def prefix_refusal(worker: Worker) -> str:
+    """Why it gets none for prefixes. A side pass takes only text and no adapter, and only the reuse
+    of documents leaves out other requests."""
+    config = worker.config
+    unsupported = {
+        "LoRA": config.lora_config is not None,
+        "models for images or sound": config.model_config.is_multimodal_model,
+    }
+    return _first_unsupported(unsupported)
+
+
+def _first_unsupported(unsupported: dict[str, bool]) -> str:
     return next(
         (f"side passes do not support {what}" for what, has in unsupported.items() if has), ""
     )
@@ -83,6 +97,8 @@ class SidePass:
         self.width: int = config.model_config.get_hidden_size()  # of a layer's input
         dtype = config.model_config.dtype
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
+        self.value_type: torch.dtype = first.value_type or dtype  # of the cache
+        self._adapted = _layers_with_adapters(self._model) if config.lora_config else []
         self._builders = list(_builders_of(worker, self.device))
         _share_workspace(worker.runner, [builder for _, builder in self._builders])
         modules = [each.module for each in self._layers]
@@ -180,6 +196,8 @@ class SidePass:
             slot_mapping=dict.fromkeys(self.names, slots), skip_compiled=True,
         )  # fmt: skip
         with context, _without_connectors(), contextlib.ExitStack() as hooks:
+            for layer in self._adapted:  # they would apply the adapters of vLLM's last batch
+                hooks.enter_context(replaced_forward(layer, layer.base_layer.forward))
             yield hooks
 
     def _metadata(
@@ -236,6 +254,10 @@ class SidePass:
         own = self._layers[layer]
         return torch.stack([own.cache[i].cpu() for i in blocks]).view(own.value_type)
 
+    def scales(self, layer: int) -> tuple[float, float]:
+        """The values of K and of V in the cache are divided by these."""
+        return self._layers[layer].scales
+
     def write(self, layer: int, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
         self._layers[layer].write(k, v, slots)
 
@@ -291,6 +313,12 @@ class SidePass:
 
         self.tensors.keep()
         get_forward_context().skip_compiled = True
+
+
+def _layers_with_adapters(model: Any) -> list[Any]:
+    from vllm.lora.layers import BaseLayerWithLoRA
+
+    return [module for module in model.modules() if isinstance(module, BaseLayerWithLoRA)]
 
 
 def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[list[str], Any]]:

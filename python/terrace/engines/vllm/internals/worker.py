@@ -52,6 +52,13 @@ class Layer:
         plain = self.cache.is_floating_point() and self.cache.itemsize > 1
         return self.cache.dtype if plain else None
 
+    @property
+    def scales(self) -> tuple[float, float]:
+        """A cache of 8 bits holds K and V divided by these."""
+        if self.cache.itemsize > 1:
+            return 1.0, 1.0
+        return self.module._k_scale_float, self.module._v_scale_float
+
     def write(self, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
         """Through the attention backend, which knows the order of the bytes in a block."""
         self.module.impl.do_kv_cache_update(self.module, k, v, self.cache, slots)

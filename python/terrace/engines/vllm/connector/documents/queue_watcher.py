@@ -41,11 +41,11 @@ class QueueWatcher:
         return documents in self._waiting
 
     def add(self, documents: DocumentRequest) -> None:
-        """Cache-Craft does not use ingested documents, and a generator may lack an adapter."""
+        """Cache-Craft does not use ingested documents."""
         plan = documents.plan
         if not self._urls or plan is None or plan.ingest or plan.method == "cachecraft":
             return
-        if documents.may_store and not documents.request.has_adapter:
+        if documents.may_store and plan.ranges:
             self._waiting[documents] = _Waiting(time.monotonic() + self._options.document_wait)
 
     def remove(self, documents: DocumentRequest) -> None:
@@ -92,11 +92,11 @@ class QueueWatcher:
         if plan is None or search.error:
             return []
         generations = []
-        for (begin, end), source in zip(plan.ranges, search.sources, strict=True):
-            if not source.whole:
+        for source in search.sources:
+            if not source.whole and source.is_named:
                 body = ingest_request(
                     tokens[: plan.prefix],
-                    tokens[begin:end],
+                    tokens[source.begin : source.end],
                     documents.cache_salt,
                     documents.retention,
                 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import threading
 import time
 from array import array
 from collections.abc import Callable, Sequence
@@ -11,10 +12,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import terrace
+from terrace.engines.core.documents.content_index import ContentIndex
 from terrace.engines.core.documents.dates import Dates
+from terrace.engines.core.documents.fill import Fill, plan_fill
 from terrace.engines.core.documents.memory import chunks_of
 from terrace.engines.core.documents.plan import Defaults, DocumentPlan, PlanError, Range, read_plan
-from terrace.engines.core.documents.search import DocumentFinder, Source, Waits, name_documents
+from terrace.engines.core.documents.prompt_search import PromptSearch
+from terrace.engines.core.documents.search import DocumentFinder, Source, Waits
 from terrace.engines.core.documents.separator import Cutter
 from terrace.engines.core.features import Features
 from terrace.engines.core.warnings import Warnings
@@ -33,17 +37,23 @@ from terrace.engines.vllm.internals.scheduler import Request
 log = logging.getLogger(f"vllm.{__name__}")
 
 _PATIENCE_SECONDS = 1.0  # with the lookup thread, beyond the deadlines of a search
+_SEARCH_DEADLINES = 2  # a node that hangs ends a search after so many
 
 
 @dataclass(eq=False)
 class Search:
-    """The lookup thread writes, and the scheduler reads `done` first."""
+    """The lookup thread writes, and the scheduler reads `ended` first."""
 
     salt: bytes  # of the weights
     began: float = field(default_factory=time.monotonic)
     sources: list[Source] = field(default_factory=list)
     error: str = ""
-    done: bool = False
+    ended: threading.Event = field(default_factory=threading.Event)
+    was_awaited: bool = False  # by the scheduler
+
+    @property
+    def done(self) -> bool:
+        return self.ended.is_set()
 
 
 @dataclass(eq=False)
@@ -54,27 +64,43 @@ class DocumentRequest:
     plan: DocumentPlan | None  # None: it is an ordinary request, and the outcome says why
     may_store: bool = True  # False: its limit or a hint forbids that
     outcome: DocumentOutcome = field(default_factory=DocumentOutcome)
-    search: Search | None = None  # from the first one on, its blocks are renamed
+    has_outcome: bool = False  # from the workers
+    has_approximate_hit: bool = False  # an earlier request has reused documents in its prefix
+    search: Search | None = None
     behind: list[DocumentRequest] = field(default_factory=list)  # ingests of its documents
+
+    def extra(self, search: Search) -> bytes:
+        """As in DocumentId.root()."""
+        return repr((search.salt, self.cache_salt)).encode()
+
+    @property
+    def sources(self) -> list[Source]:
+        """Empty until its search has succeeded."""
+        return self.search.sources if self.search is not None and self.search.done else []
 
 
 class DocumentRequests:
-    def __init__(  # noqa: PLR0917
+    def __init__(
         self,
         options: Options,
         features: Features,
         tasks: TaskThread,
         statistics: Statistics,
-        hash_tokens: int,
+        *,
         block_tokens: int,
         tokenizer: Callable[[], Any],
     ) -> None:
         self._options, self._tasks, self._statistics = options, tasks, statistics
-        self._hash_tokens, self._tokenizer = hash_tokens, tokenizer
-        self._defaults = Defaults(options.document_separator, options.document_repair, block_tokens)
+        self._tokenizer = tokenizer
+        self._defaults = Defaults(
+            options.document_separator,
+            options.document_repair,
+            block_tokens,
+            options.document_reuse,
+        )
         self._cutter: Cutter | None = None
         self._dates: Dates | None = None
-        self._finder: DocumentFinder | None = None  # of the lookup thread
+        self._searcher: PromptSearch | None = None  # of the lookup thread
         self._chunks_max = 0
         self._groups: list[NamespaceSpec] = []  # the documents' namespace on each rank
         self._ingests: dict[DocumentRequest, set[int]] = {}  # unfinished, with their documents
@@ -92,17 +118,26 @@ class DocumentRequests:
         return self._groups[0].namespace
 
     def open(self, client: terrace.Client, workers: Sequence[Abilities]) -> None:
+        if self.refusal:
+            return
         self._chunks_max = workers[0].document_chunks_max
-        groups = [each.documents for each in workers if each.documents is not None]
-        self._groups = groups
+        widths = workers[0].documents
+        specs = {width: [worker.documents[width] for worker in workers] for width in widths}
+        self._groups = specs[1]
+        deadline = self._options.common.find_deadline
 
-        def open_finder() -> None:
-            shards = [(client.documents(g.namespace, g.fingerprint), g.shard) for g in groups]
-            deadline, variants = self._options.common.find_deadline, self._options.document_variants
-            self._finder = DocumentFinder(client, shards, deadline, variants)
+        def open_searcher() -> None:
+            finders = []
+            forms = []
+            for width, groups in specs.items():
+                shards = [(client.documents(g.namespace, g.fingerprint), g.shard) for g in groups]
+                variants = self._options.document_variants
+                finders.append(DocumentFinder(client, shards, deadline, variants, width))
+                forms.append(shards[0][0])
+            index = ContentIndex(client, forms, self._groups[0].shard)
+            self._searcher = PromptSearch(finders, index, deadline)
 
-        if not self.refusal:
-            self._tasks.add(open_finder)
+        self._tasks.add(open_searcher)
 
     def read(
         self,
@@ -113,13 +148,13 @@ class DocumentRequests:
         saves: bool,
     ) -> DocumentRequest | None:
         """`limits`: its max_load_tokens and max_offload_tokens. `saves`: no hint forbids that.
-        None: it names no documents."""
+        None: neither it nor the options ask for reuse."""
         params = request.kv_transfer_params
-        if not params and not self._defaults.separator:
+        if not (params or self._defaults.separator or self._defaults.searches_prompts):
             return None
         params = params if isinstance(params, dict) else {}
         tokens, salt = request.prompt_token_ids or [], None if self.refusal else request.cache_salt
-        # Any text between two separators is a document, also the messages of a conversation.
+        # A request may store the text between two separators, which can be a user's message.
         tags = dataclasses.replace(retention or terrace.Retention(), type="document", turn=0)
         try:
             plan = read_plan(
@@ -127,20 +162,22 @@ class DocumentRequests:
                 lambda end: self._undated(tokens[:end]), self._defaults,
             )  # fmt: skip
         except PlanError as error:
-            return self._refuse(DocumentRequest(request, salt, tags, None), str(error))
+            return self.refuse(DocumentRequest(request, salt, tags, None), str(error))
         if plan is None:
             return None
         documents = DocumentRequest(request, salt, tags, plan)
-        loaded, stored = (limit is not None and limit < plan.ranges[-1][1] for limit in limits)
+        end = plan.ranges[-1][1] if plan.ranges else len(tokens) - 1
+        loaded, stored = (limit is not None and limit < end for limit in limits)
         if loaded or (stored and (plan.store or plan.ingest)):
             name = "max_load_tokens" if loaded else "max_offload_tokens"
-            return self._refuse(documents, f"its documents end behind its {name}")
+            return self.refuse(documents, f"its documents end behind its {name}")
         if plan.ingest and not saves:
-            return self._refuse(documents, "it is an ingest, but its kv_hints forbid saves")
+            return self.refuse(documents, "it is an ingest, but its kv_hints forbid saves")
         documents.may_store = saves and not stored
         if not documents.may_store:
             documents.plan = dataclasses.replace(plan, store=False)
-        return self._refuse(documents, self.refusal) if self.refusal else documents
+        why = self.refusal or _request_refusal(request)
+        return self.refuse(documents, why) if why else documents
 
     def _cut(self, tokens: Sequence[int], separator: str) -> list[Range]:
         try:
@@ -164,24 +201,30 @@ class DocumentRequests:
             )
             return len(tokens)
 
-    def _refuse(self, documents: DocumentRequest, why: str) -> DocumentRequest:
-        documents.plan, documents.outcome = None, DocumentOutcome(error=why)
-        self._statistics.add("document_requests_refused")
-        self._warnings.log(f"a request reuses no documents, and gets an exact answer: {why}")
+    def refuse(self, documents: DocumentRequest, why: str) -> DocumentRequest:
+        """The request becomes an ordinary one."""
+        self.report_error(documents, why)
+        documents.plan = None
         return documents
 
+    def report_error(self, documents: DocumentRequest, why: str) -> None:
+        """Tells the response why the request reuses no documents. The log and the counter are only
+        for requests that name some."""
+        plan = documents.plan
+        if not documents.outcome.error and (plan is None or plan.ranges):
+            self._statistics.add("document_requests_refused")
+            self._warnings.log(f"a request reuses no documents, and gets an exact answer: {why}")
+        documents.outcome.error = why
+
     def find(self, documents: DocumentRequest, salt: bytes) -> bool:
-        """Renames the request's blocks and starts its search, unless that has begun for the
-        weights with this salt. False: the request reuses no documents."""
-        plan, request = documents.plan, documents.request
-        if plan is None:
+        """Starts the request's search, unless that has begun for the weights with this salt. False:
+        the request reuses no documents."""
+        if (plan := documents.plan) is None:
             return False
         if documents.search is None:
-            if why := self._refusal_of(request, plan):
-                self._refuse(documents, why)
+            if why := self._refusal_of(documents, plan):
+                self.refuse(documents, why)
                 return False
-            # An ingest must reach the nodes, also if vLLM still has the same blocks.
-            self._rename(request, plan, private=bool(plan.ingest))
             if plan.ingest:
                 self._line_up(documents, plan)
         if documents.search is None or documents.search.salt != salt:
@@ -207,101 +250,109 @@ class DocumentRequests:
         """The request stores nothing more."""
         self._ingests.pop(documents, None)
 
-    def _refusal_of(self, request: Request, plan: DocumentPlan) -> str:
+    def _refusal_of(self, documents: DocumentRequest, plan: DocumentPlan) -> str:
         chunks = sum(chunks_of(end - begin) for begin, end in plan.ranges)
+        stores = plan.store or (plan.method == "cachecraft" and documents.may_store)
         refusals = {
             self.refusal: bool(self.refusal),
             "the side passes are still on probation; ask again later": not self._groups,
-            "it needs the log-probabilities of its prompt": request.skips_cache,
-            "its prompt has embeddings": request.has_embeddings,
-            "its prompt may grow": request.may_grow,
             "cacheclip needs the connector's option auxiliary_model": plan.method == "cacheclip"
             and not self._options.auxiliary_model,
-            f"its documents need more memory than document_mib, {self._options.document_mib}, or "
-            "than the device has left": chunks > self._chunks_max,
+            "the documents that it stores need more memory than document_mib, "
+            f"{self._options.document_mib}": stores and chunks > self._chunks_max,
         }
         return next((why for why, holds in refusals.items() if holds), "")
 
-    def _rename(self, request: Request, plan: DocumentPlan, *, private: bool) -> None:
-        """vLLM caches the request's blocks under their hashes, where an exact request must not find
-        them. `private`: nor any other request."""
-        question = request.prompt_token_ids[plan.ranges[-1][1] : plan.question_end]
-        tag = repr((plan, question, private and request.request_id)).encode()
-        first = (plan.prefix if plan.store else plan.ranges[0][0]) // self._hash_tokens
-        request.rename_blocks(tag, first)
-
     def _search(self, documents: DocumentRequest, plan: DocumentPlan, search: Search) -> Waits:
         """On the lookup thread."""
-        request = documents.request
-        extra = repr((search.salt, documents.cache_salt)).encode()
-        finder, search.error = self._finder, "a node has refused the namespace of the documents"
+        searcher = self._searcher
+        search.error = "a node has refused the namespace of the documents"
         try:
-            if finder is None:
+            if searcher is None:
                 return
-            search.sources = name_documents(plan, request.prompt_token_ids, extra)
             # The nodes must not take the lookup of a document for a turn of the conversation.
             tags = dataclasses.replace(documents.retention, session="")
-            yield from finder.find(plan, search.sources, tags)
+            tokens = documents.request.prompt_token_ids
+            search.sources = yield from searcher.find(plan, tokens, documents.extra(search), tags)
             search.error = ""
         except terrace.Error as error:
             search.error = f"the lookup has failed: {error}"
             return
         finally:
-            search.done = True
-        yield from finder.prefetch(search.sources)
+            search.ended.set()
+        yield from searcher.prefetch(search.sources)
 
-    def loadable(self, documents: DocumentRequest, computed: int) -> int | None:
-        """After find(): the tokens behind the first `computed` ones that the workers make. None:
-        not known yet."""
-        plan, search = documents.plan, documents.search
-        assert plan is not None
+    def waits_for_ingests(self, documents: DocumentRequest) -> bool:
+        """Whether earlier ingests of its documents have yet to end."""
+        if documents.behind and not any(other in self._ingests for other in documents.behind):
+            documents.behind = []
+            self.search_again(documents)
+        return bool(documents.behind)
+
+    def has_answer(self, documents: DocumentRequest, seconds: float) -> bool:
+        """After find(): whether its search has ended or has taken too long. The first call waits
+        for so many seconds."""
+        search = documents.search
         assert search is not None
-        if documents.behind:
-            if not any(other in self._ingests for other in documents.behind):
-                documents.behind = []
-                self.search_again(documents)
-            return None
-        if computed >= plan.ranges[-1][1]:
-            documents.outcome.exact = False  # vLLM's own cache has them, as an earlier request left
-            return 0
-        if computed > plan.ranges[0][0] and plan.repairs_a_share:
-            # A choice among the remaining tokens would give a repeated request another answer.
-            self._rename(documents.request, plan, private=True)
-            return None  # vLLM asks its own cache again
-        patience = 2 * self._options.common.find_deadline + _PATIENCE_SECONDS
+        if not search.was_awaited:
+            search.was_awaited = True
+            search.ended.wait(seconds)
+        patience = _SEARCH_DEADLINES * self._options.common.find_deadline + _PATIENCE_SECONDS
         if not search.done and time.monotonic() - search.began < patience:
-            return None
+            return False
         if not search.done or search.error:
-            self._statistics.add("lookups_failed")
-            self._refuse(documents, search.error if search.done else "the lookup took too long")
-            documents.outcome.exact = computed <= plan.ranges[0][0]
-            return 0
-        return plan.question_end - computed
+            self._statistics.add("lookups_failed", not documents.outcome.error)
+            self.report_error(
+                documents, search.error if search.done else "the lookup took too long"
+            )
+        return True
 
-    def work(self, documents: DocumentRequest, table: list[int], start: int) -> DocumentWork:
-        """`start`: the tokens that vLLM's own cache has."""
+    def fill(self, documents: DocumentRequest, first: int, start: int) -> Fill | None:
+        """After has_answer(): what documents make of the tokens from `first` on. `start`: the
+        tokens that the request has before that. None: it reuses none."""
+        plan = documents.plan
+        if plan is None or documents.outcome.error or not documents.sources:
+            return None
+        rest = range(first, documents.request.num_prompt_tokens - 1)
+        stores = _stores(documents, start) and first <= documents.sources[0].begin
+        return plan_fill(plan, documents.sources, rest, self._defaults.block_tokens, stores=stores)
+
+    def work(
+        self, documents: DocumentRequest, table: list[int], start: int, fill: Fill
+    ) -> DocumentWork:
+        """`start`: as for fill()."""
         request = documents.request
         plan, search = documents.plan, documents.search
         assert plan is not None
         assert search is not None
-        tokens = array("i", request.prompt_token_ids[: plan.question_end])
-        hurries = not (self._options.always_load or plan.ingest)
         return DocumentWork(
             request.request_id,
             plan,
-            search.sources,
-            tokens,
+            fill,
+            array("i", request.prompt_token_ids[: fill.end]),
             table,
             start,
             documents.retention,
-            hurries,
-            documents.may_store,
+            documents.extra(search),
+            hurries=not (self._options.always_load or plan.ingest),
+            stores=_stores(documents, start) and fill.first <= fill.sources[0].begin,
         )
+
+    def begin_without(self, documents: DocumentRequest, hit: int) -> None:
+        """vLLM computes the request behind its first `hit` tokens."""
+        rests = (range(max(source.begin, hit), source.end) for source in documents.sources)
+        documents.outcome.tokens_computed = sum(map(len, rests))
+        self._statistics.add("document_tokens_computed", documents.outcome.tokens_computed)
 
     def response(self, documents: DocumentRequest) -> dict[str, Any]:
         """For its kv_transfer_params. An ingest also names what it has stored, because only the
         engine knows the namespace, the tokens and the salt. terrace.retrieval reads that."""
-        response, plan, search = documents.outcome.for_response(), documents.plan, documents.search
+        outcome, plan, search = documents.outcome, documents.plan, documents.search
+        outcome.exact &= not (documents.has_approximate_hit or self._options.approximate)
+        outcome.documents_found = sum(source.whole for source in documents.sources)
+        if plan and plan.ingest and not (documents.has_outcome or outcome.error):
+            outcome.error = "a document is not stored: the workers have not got the request"
+        response = outcome.for_response()
         if plan and plan.ingest and search and search.sources and not documents.outcome.error:
             names = [source.alone for source in search.sources]
             response["stored_documents"] = {
@@ -318,11 +369,32 @@ class DocumentRequests:
         sources = documents.search.sources
         self.remove(documents)
         documents.outcome = outcome
-        outcome.exact &= not self._options.approximate
-        outcome.documents_found = sum(source.whole for source in sources)
+        documents.has_outcome = True
         for name in ("loaded", "repaired", "computed"):
             self._statistics.add(f"document_tokens_{name}", getattr(outcome, f"tokens_{name}"))
         for number, variant in outcome.variants.items():
-            assert self._finder is not None
-            adding = self._finder.add_variant(sources[number], variant, documents.retention)
-            self._tasks.follow(adding)
+            assert self._searcher is not None
+            finder = self._searcher.finders[0]
+            self._tasks.follow(finder.add_variant(sources[number], variant, documents.retention))
+
+
+def _request_refusal(request: Request) -> str:
+    refusals = {
+        "it needs the log-probabilities of its prompt": request.skips_cache,
+        "its prompt has embeddings": request.has_embeddings,
+        "its prompt has images, audio or video": not request.is_text,
+        "it has a LoRA adapter": request.has_adapter,
+        "its prompt may grow": request.may_grow,
+    }
+    return next((why for why, holds in refusals.items() if holds), "")
+
+
+def _stores(documents: DocumentRequest, start: int) -> bool:
+    """Whether the workers make documents for the nodes. They never write before `start`."""
+    plan = documents.plan
+    assert plan is not None
+    if plan.method == "cachecraft":
+        has_room = any(source.free_slot is not None for source in documents.sources)
+        return documents.may_store and has_room
+    is_missing = not all(source.whole for source in documents.sources)
+    return bool(plan.ingest) or (plan.store and is_missing and start <= plan.prefix)

@@ -1,4 +1,4 @@
-"""The events and the memory of the device on which side passes run."""
+"""The events of the device on which side passes run."""
 
 from __future__ import annotations
 
@@ -34,15 +34,3 @@ class Device:
         event = torch.cuda.Event(enable_timing=True)
         event.record(torch.cuda.current_stream(self._device))
         return event
-
-    def room_for(self, wanted: int) -> int:
-        """How many of so many bytes the connector may take. vLLM has given its KV cache all memory
-        but a margin, which its own steps need too."""
-        return min(wanted, self._unused_bytes() // 2) if self._device.type == "cuda" else wanted
-
-    def _unused_bytes(self) -> int:
-        """That torch could still take. vLLM may have set a limit for it."""
-        torch.cuda.empty_cache()  # what vLLM's steps have freed
-        free, total = torch.cuda.mem_get_info(self._device)
-        limit = total * torch.cuda.get_per_process_memory_fraction(self._device)
-        return max(0, int(min(free, limit - torch.cuda.memory_reserved(self._device))))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Sequence
 
 import torch
 
@@ -28,10 +29,12 @@ class Placer:
             cache, write, side.shape, side.block_tokens, len(cache), scratch=scratch
         )
 
-    def place(self, kv: torch.Tensor, positions: torch.Tensor, slots: torch.Tensor) -> None:
-        """`kv`: [layers, K before RoPE and V, tokens, heads, head size]. All are on the device."""
-        for layer, ((k, v), writer) in enumerate(zip(kv, self._writers, strict=True)):
-            if writer is None:
-                self._side.write(layer, self._side.rotated(layer, k, positions), v, slots)
-            else:
-                writer.write(k, v, positions, slots, *self._side.rope_table(layer))
+    def place(
+        self, layer: int, kv: Sequence[torch.Tensor], positions: torch.Tensor, slots: torch.Tensor
+    ) -> None:
+        """`kv`: K before RoPE and V, each [tokens, heads, head size]. All are on the device."""
+        k, v = kv
+        if (writer := self._writers[layer]) is None:
+            self._side.write(layer, self._side.rotated(layer, k, positions), v, slots)
+        else:
+            writer.write(k, v, positions, slots, *self._side.rope_table(layer))

@@ -13,6 +13,7 @@ import torch
 
 from terrace.engines.core.documents.repair import Seen
 from terrace.engines.core.features import Refusal
+from terrace.engines.vllm.connector.extra_pass.cache_reader import CacheReader
 from terrace.engines.vllm.connector.extra_pass.device import Device
 from terrace.engines.vllm.connector.extra_pass.placer import Placer
 from terrace.engines.vllm.connector.extra_pass.reference import ReferenceKv
@@ -25,6 +26,14 @@ _FAR_POSITIONS = 64  # at which the fused kernel is compared with the model's Ro
 _ERROR_MAX = {torch.float32: 1e-3}
 _ERROR_MAX_16_BITS = 0.05
 _ERROR_SHARE_MAX = 0.2  # of the error that a missing context causes
+_READ_ERROR_MAX = 0.25  # of the values' length. A cache of 8 bits rounds them by up to an eighth
+
+
+def _place_all(
+    placer: Placer, kv: torch.Tensor, positions: torch.Tensor, slots: torch.Tensor
+) -> None:
+    for layer, planes in enumerate(kv):
+        placer.place(layer, list(planes), positions, slots)
 
 
 class SelfCheck:
@@ -93,9 +102,22 @@ class SelfCheck:
         kv = torch.stack([torch.stack([seen.plain_k, seen.v]) for seen in self._seen])
         placer = self._choose_placer(kv)
         self._erase()
-        placer.place(kv, positions, self._slots)
+        _place_all(placer, kv, positions, self._slots)
         self._compare("K rotated when it is loaded")
         return placer
+
+    def checked_reader(self) -> CacheReader:
+        """After checked_placer()."""
+        side = self._side
+        reader = CacheReader(side, self._blocks[0])
+        blocks = side.on_device(self._table)
+        for seen in self._seen:
+            side.write(seen.layer, seen.k, seen.v, self._slots)
+            for plane, written in enumerate((seen.k, seen.v)):
+                got = reader.read(seen.layer, plane, blocks)[: len(written)]
+                if (got - written).float().norm() > _READ_ERROR_MAX * written.float().norm():
+                    raise Refusal(f"{side.names[seen.layer]} keeps K and V in an unknown order")
+        return reader
 
     def _choose_placer(self, kv: torch.Tensor) -> Placer:
         """The fused kernel, if it rotates as the model does. Some models have a table that holds
@@ -108,7 +130,7 @@ class SelfCheck:
             fused = Placer(side, self._blocks)
             for placer in (plain, fused):
                 self._erase()
-                placer.place(kv, far, slots)
+                _place_all(placer, kv, far, slots)
                 written.append(
                     torch.stack([side.read(i, self._blocks).float() for i in range(len(kv))])
                 )

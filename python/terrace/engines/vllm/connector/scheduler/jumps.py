@@ -94,6 +94,10 @@ class Jumps:
         if lookup.question.may_jump and (lookup.answer is None or lookup.answer.choice.stretches):
             self.watched[state.request.request_id] = _Jump(state, lookup)
 
+    def unwatch(self, state: RequestState) -> None:
+        """Takes back watch(), before the request runs."""
+        self.watched.pop(state.request.request_id, None)
+
     def backs(self) -> Iterator[tuple[RequestState, int]]:
         """The requests whose backs load, with the ends of those."""
         return ((jump.state, jump.end) for jump in self.watched.values() if jump.pieces)

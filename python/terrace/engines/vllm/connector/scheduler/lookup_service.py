@@ -72,6 +72,11 @@ class LookupService:
         self._silent = False
         self._probe_at = 0.0
 
+    @property
+    def is_silent(self) -> bool:
+        """Whether the only node has let the last lookup time out."""
+        return self._silent
+
     def open(self, workers: Sequence[WorkerInfo], run_blocks: dict[GroupRule, int]) -> None:
         """Opens the namespaces of all workers. `run_blocks`: of every group."""
         self._tasks.add(functools.partial(self._open, workers, run_blocks))

@@ -118,11 +118,11 @@ class Planner:
 
     def _is_looked_up_early(self, state: RequestState) -> bool:
         """The others ask when vLLM does: their question depends on its own hit, or on the time."""
-        if state.options.max_load_tokens is not None or state.has_documents:
+        if state.options.max_load_tokens is not None or state.is_ingest:
             return False
         prefill = state.remote_prefill
         is_due = prefill is None or time.monotonic() >= prefill.ask_at
-        return is_due and self.may_load(state) and not state.reuses_documents
+        return is_due and self.may_load(state)
 
     # When vLLM asks.
 
@@ -154,7 +154,7 @@ class Planner:
             # A step's delay costs more than computing less than a run.
             is_short = rest < self._options.run_tokens and not self._options.always_load
             is_short &= self._queue.running() > 0
-            return nothing if is_short or lookup.decides(local) else self._wait_for_answer(state)
+            return nothing if is_short or lookup.decides(local) else self.wait_for_answer(state)
         state.load.gave_up = lookup.answer is None
         overlaps = self._lookups.overlaps  # they may have been refused since the lookup
         offer = self._offers.make(state, lookup.question, answer, local, overlaps=overlaps)
@@ -197,7 +197,7 @@ class Planner:
         # vLLM must ask its own cache again if its hit has such a block, or if all names are new.
         return Wait.IN_LINE if local > tokens or not first else Offer.nothing(local)
 
-    def _wait_for_answer(self, state: RequestState) -> Wait:
+    def wait_for_answer(self, state: RequestState) -> Wait:
         now = time.monotonic()
         if state.load.waits_since is None:
             state.load.waits_since = now
@@ -229,7 +229,7 @@ class Planner:
     def _may_load_by_layer(self, state: RequestState, offer: Offer) -> bool:
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
         has_rest = state.request.num_tokens - offer.end > 1 + self._engine.draft_tokens
-        is_plain = offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
+        is_plain = offer.end > offer.begin and not offer.overlaps
         # Such a load cannot wait for the second save of the blocks that it evicts.
         return needs.BY_LAYER in self._features and has_rest and is_plain and not self._claims
 
@@ -262,12 +262,13 @@ class Planner:
             state.load.followed = -1, ""
             return Wait.ASIDE if self._engine.shares_steps else Wait.IN_LINE
         others = self._others(state, offer)
-        offer = self._with_way(state, offer, others)
+        if offer.fill is None:
+            offer = self._with_way(state, offer, others)
         # The other waiting requests may be unable to use the GPU.
         may_wait = self._queue.running() and not self._offers.avoids(offer.answer.holder)
         if self._disk_hits.waits(state, offer, others if may_wait else OtherRequests()):
             return Wait.ASIDE
-        tokens = offer.end - offer.begin
+        tokens = offer.last - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
         # After a failed load, vLLM's queue has the request before the loads that it would wait for.
         if self._loads and not ((state.load.had_turn or state.load.resumes) and tokens == 0):
@@ -278,24 +279,26 @@ class Planner:
                 self._followers += 1
                 return Wait.ASIDE
         if waits_for_load:
-            if not self._admission.admits(request.request_id, offer.end, request.num_tokens):
+            longest = max(request.num_tokens, offer.slots)
+            if not self._admission.admits(request.request_id, offer.slots, longest):
                 return Wait.IN_LINE
             # vLLM cannot preempt a load, so it would interrupt an answer that needs a block.
             blocks = self._queue.running() * _ANSWER_TOKENS * self._blocks_per_token
             self._queue.spare_blocks(request.request_id, math.ceil(blocks))
+            self._queue.add_slots(request.request_id, offer.slots - offer.last)
         state.load.offer = offer
         return offer
 
     def _follows(self, state: RequestState, offer: Offer) -> bool:
         """Whether it waits for another request's load, and then hits in vLLM's own cache. After a
         wait that has brought it nothing, it loads by itself."""
-        end = max(offer.end, offer.end_max)  # also if it would jump
+        end = max(offer.last, offer.end_max)  # also if it would jump
         if end <= offer.begin:
             return False
         earlier = state.load.followed
         if earlier is not None and earlier[0] == offer.begin:
             return earlier[1] in self._loads
-        if state.reuses_documents:
+        if state.is_ingest:
             return False
         if (leader := self._loads.leader_of(state, offer.begin, end)) is not None:
             state.load.followed = offer.begin, leader
@@ -308,16 +311,19 @@ class Planner:
         """vLLM may take fewer tokens than the offer has."""
         request, offer = state.request, state.load.offer
         assert offer is not None
-        offer = state.load.offer = replace(offer, end=offer.begin + tokens)
+        if offer.fill is None:
+            offer = state.load.offer = replace(offer, end=offer.begin + tokens)
         self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
         state.load.waits_since = state.load.followed = None
         state.load.had_turn = True
         self._statistics.add("loads_by_layer" if offer.by_layer else "loads_plain")
         if not offer.by_layer:
             state.load.is_in_flight = True
-            self._admission.add(request.request_id, offer.end, request.num_tokens)
-            is_shared = self._engine.caches_prefixes and not state.reuses_documents
-            self._loads.add(state, offer.begin, offer.end, is_shared=is_shared)
+            self._admission.add(
+                request.request_id, offer.slots, max(request.num_tokens, offer.slots)
+            )
+            is_shared = self._engine.caches_prefixes and not state.is_ingest
+            self._loads.add(state, offer.begin, offer.last, is_shared=is_shared)
         return offer
 
     def begin_run(self, state: RequestState) -> None:
@@ -335,7 +341,7 @@ class Planner:
 
     def end_load(self, state: RequestState, *, late: bool, gives_up: bool) -> None:
         offer, state.load.offer = state.load.offer, None
-        if offer is not None and not state.reuses_documents:
+        if offer is not None and offer.end > offer.begin:
             self._offers.load_ended(offer, late=late)
             if not gives_up:
                 self._count_hit(offer)

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.scheduler.engine_identity import EngineIdentity
@@ -61,6 +62,20 @@ class RequestLookups:
         """For a request without a renewal. Returns the new lookup."""
         state.lookups.renewal = self._ask(state, current.question.tokens_max, loads=True)
         return state.lookups.renewal
+
+    def ask_under(self, current: Lookup, hashes: Sequence[bytes]) -> Lookup:
+        """Repeats the question with other hashes. End the new lookup with adopt() or drop()."""
+        now = time.monotonic()
+        return self.service.ask(replace(current.question, hashes=hashes, counted=False, asked=now))
+
+    def adopt(self, state: RequestState, lookup: Lookup) -> None:
+        """The request has got the hashes of this lookup."""
+        self.release(state)
+        self._replace(state, lookup)
+
+    def drop(self, lookup: Lookup) -> None:
+        lookup.is_cancelled = True
+        self.service.release(lookup)
 
     def _holds(self, lookup: Lookup, tokens_max: int, claimed_max: int) -> bool:
         question = lookup.question

@@ -45,7 +45,19 @@ class RequestReader:
             state.foreign = self._handover.foreign(request)
             state.remote_prefill = self._handover.remote_prefill(request, by_layer=by_layer)
         state.saves.is_handed_over = gives
+        if documents is not None and _needs_exact_blocks(state):
+            self._documents.refuse(documents, "it is handed over from prefill to decode")
         saved = options.max_offload_tokens
         if gives and (saved is None or saved >= request.num_prompt_tokens - 1):
             state.saves.partial = self._handover.partial_block(request)
         return state
+
+
+def _needs_exact_blocks(state: RequestState) -> bool:
+    """A decode engine finds only those. A prefill engine still serves requests that name their
+    documents."""
+    plan = None if state.documents is None else state.documents.plan
+    if plan is None or plan.ingest:
+        return False
+    is_decoded = state.foreign is not None or state.remote_prefill is not None
+    return is_decoded or (state.saves.is_handed_over and plan.is_implied)

@@ -7,6 +7,7 @@ import sys
 from dataclasses import dataclass, field
 
 import terrace
+from terrace.engines.core.documents.fill import Fill
 from terrace.engines.core.identity.checkpoint import adapter_digest
 from terrace.engines.core.load_rule import NO_LIMITS, LoadLimits
 from terrace.engines.core.warnings import Warnings
@@ -66,6 +67,17 @@ class Offer:
     by_layer: bool = False  # the request runs while they arrive
     is_handover: bool = False  # a prefill engine has just computed them
     end_max: int = 0  # of a plain load that may be slower than computing; 0: `end` is final
+    fill: Fill | None = None  # documents follow `end`, in the same load
+
+    @property
+    def last(self) -> int:
+        """The end of all that vLLM counts as loaded."""
+        return self.end if self.fill is None else self.fill.end
+
+    @property
+    def slots(self) -> int:
+        """The load needs blocks for so many tokens."""
+        return self.end if self.fill is None else self.fill.slots
 
     @staticmethod
     def nothing(local_tokens: int) -> Offer:
@@ -103,6 +115,18 @@ class LoadState:
 
 
 @dataclass
+class ReuseState:
+    """Of DocumentStage."""
+
+    approximate_from: int | None = None  # the blocks from this token on have approximate names
+    is_private: bool = False  # an ingest: no other request finds its blocks
+    probe: Lookup | None = None  # for approximate blocks behind its exact hit
+    probed_hit: int = -1  # that hit
+    prefix_tokens: int = 0  # that it loads before its documents
+    has_begun: bool = False  # vLLM has given it blocks, so their names are final
+
+
+@dataclass
 class SaveState:
     """Of SavePlanner. All numbers are tokens."""
 
@@ -136,12 +160,13 @@ class RequestState:
     hashes: BlockHashes
     options: RequestOptions
     adapter: Adapter | None = None  # of a request with one, after find_adapter()
-    documents: DocumentRequest | None = None  # of DocumentRequests, if it names any
+    documents: DocumentRequest | None = None  # of DocumentRequests, if it may reuse any
     remote_prefill: RemotePrefill | None = None  # in decode, until vLLM gives it blocks
     foreign: ForeignHandover | None = None  # of Planner
     lookups: LookupState = field(default_factory=LookupState)
     load: LoadState = field(default_factory=LoadState)
     saves: SaveState = field(default_factory=SaveState)
+    reuse: ReuseState = field(default_factory=ReuseState)
 
     @property
     def awaits_foreign_transfer(self) -> bool:
@@ -150,13 +175,19 @@ class RequestState:
 
     @property
     def reuses_documents(self) -> bool:
-        """Its blocks may be approximate, so none of them is loaded or saved as a prefix."""
-        return self.documents is not None and self.documents.search is not None
+        """Its blocks may be approximate, so they have other names than a router expects."""
+        return self.reuse.approximate_from is not None or self.reuse.is_private
 
     @property
     def has_documents(self) -> bool:
-        """That were not refused."""
-        return self.documents is not None and self.documents.plan is not None
+        """It may still reuse some."""
+        is_refused = self.documents is None or self.documents.plan is None
+        return not (is_refused or self.reuse.has_begun)
+
+    @property
+    def is_ingest(self) -> bool:
+        plan = self.documents and self.documents.plan
+        return bool(plan and plan.ingest)
 
     def find_adapter(self) -> None:
         """Reads files, so it is a job for the lookup thread. Raises UnknownCheckpoint."""

@@ -148,8 +148,7 @@ class SavePlanner:
         """Its node may be dead, and what the lookup has found may be damaged."""
         state.saves.rewind(0)
         state.saves.trusts_lookup = False
-        if not state.reuses_documents:
-            self._lookups.ask_for_saves(state, anew=True)
+        self._lookups.ask_for_saves(state, anew=True)
 
     def without_holds(self, call: Callable[[], bool]) -> bool:
         """Makes a call that needs all blocks to be free, and that writes to none."""

@@ -144,6 +144,7 @@ class SaveRules:
         saves = [runs, *_singles(state, rule, table, last, end)]
         # A prompt that branches inside a run does not find that run.
         branch = state.request.branch if self._windows or self._states else 0
+        branch = state.reuse.approximate_from or branch  # the run has an approximate name
         if first <= (before := branch - branch % size) < last:
             saves += _singles(state, rule, table, before, branch)
         return saves

@@ -33,12 +33,12 @@ from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.options import Options
 from terrace.engines.vllm.connector.scheduler.claim_planner import ClaimPlanner
 from terrace.engines.vllm.connector.scheduler.claimed_blocks import ClaimedBlocks
+from terrace.engines.vllm.connector.scheduler.document_stage import DocumentStage
 from terrace.engines.vllm.connector.scheduler.engine_identity import EngineIdentity
-from terrace.engines.vllm.connector.scheduler.handover import Handover
+from terrace.engines.vllm.connector.scheduler.handover import Handover, PartialBlock
 from terrace.engines.vllm.connector.scheduler.jumps import Jumps
 from terrace.engines.vllm.connector.scheduler.kv_events import start_publisher
 from terrace.engines.vllm.connector.scheduler.load_plans import blocks_to_load, overlapped_load
-from terrace.engines.vllm.connector.scheduler.lookup import Answer
 from terrace.engines.vllm.connector.scheduler.lookup_service import LookupService
 from terrace.engines.vllm.connector.scheduler.offers import Offers
 from terrace.engines.vllm.connector.scheduler.planner import Planner, Wait
@@ -112,7 +112,7 @@ class SchedulerSide:
         self._unverified = UnverifiedBlocks(
             engine.blocks, self._rules[0].block_tokens, engine.hash_tokens
         )
-        self._probation = Probation(engine, features, at_start=bool(options.side_pass))
+        self._probation = Probation(engine, features, at_start=options.needs_side_passes)
         self._states: dict[str, RequestState] = {}
         self._metadata = ConnectorMetadata(step=1)  # of the step that is being planned
         self._worker_steps = WorkerSteps()
@@ -136,10 +136,17 @@ class SchedulerSide:
             self._client, options, features, (config, manager, self._rules), statistics
         )
         self.documents = DocumentRequests(
-            options, features, self._tasks, statistics, engine.hash_tokens,
-            self._rules[0].block_tokens, lambda: tokenizer_of(config),
+            options, features, self._tasks, statistics,
+            block_tokens=self._rules[0].block_tokens, tokenizer=lambda: tokenizer_of(config),
         )  # fmt: skip
-        self._watcher = QueueWatcher(options, self.documents, statistics)
+        self._stage = DocumentStage(
+            engine,
+            self.documents,
+            QueueWatcher(options, self.documents, statistics),
+            self._planner,
+            self._lookups,
+            jumps=self._jumps,
+        )
         self._reader = RequestReader(
             options, engine.hash_tokens, media, self.handover, self.documents
         )
@@ -157,7 +164,7 @@ class SchedulerSide:
             log.warning("Terrace: the engine stops before it has saved %d claimed tokens", tokens)
         if self.events is not None:
             self.events.close()
-        self._watcher.close()
+        self._stage.watcher.close()
         self._tasks.close()
         self._client.close()
         self._identity.close()
@@ -214,8 +221,8 @@ class SchedulerSide:
     def may_load_async(self, vllm_request: Any) -> bool:
         """vLLM may ask before add_request()."""
         state = self._states.get(vllm.id_of(vllm_request))
-        has_documents = state is not None and state.documents is not None
-        if state is not None and state.documents in self._watcher:
+        has_documents = state is not None and state.has_documents
+        if state is not None and state.documents in self._stage.watcher:
             return False  # else it would leave the queue, and compute its documents in a full batch
         loads = needs.LOADS in self.features and not vllm.Request(vllm_request).skips_cache
         return loads and (has_documents or not self._is_layerwise)
@@ -237,14 +244,13 @@ class SchedulerSide:
             if has_adapter:
                 self._tasks.add(state.find_adapter)
             if state.documents is not None:
-                self._watcher.add(state.documents)
+                self._stage.watcher.add(state.documents)
             if has_documents := state.has_documents:
                 self._probation.ask()
             if self._may_look_ahead(has_documents=has_documents):
                 if has_documents:
                     self._find_documents(state)
-                else:
-                    self._planner.arrive(state)
+                self._planner.arrive(state)
 
     def _may_fill_cache(self, request: vllm.Request) -> bool:
         return self._engine.caches_prefixes and request.num_tokens_max >= self._engine.hash_tokens
@@ -287,7 +293,7 @@ class SchedulerSide:
                 offer = self._planner.admit(state, offer)
             if isinstance(offer, Wait):
                 return self._let_wait(offer)
-            return offer.end - local, offer.end > local and not offer.by_layer
+            return offer.last - local, offer.last > local and not offer.by_layer
         state.load.gave_up = True
         return 0, False
 
@@ -300,41 +306,32 @@ class SchedulerSide:
     def _offer(self, state: RequestState, local: int) -> Offer | Wait:
         if self._probation.holds(has_documents=state.has_documents):
             return Wait.ASIDE  # the trial must pass
-        has_documents = state.reuses_documents or state.has_documents
+        has_documents = state.has_documents
         loads = not state.load.gave_up and (has_documents or self._planner.may_load(state))
         # A request that has had a load must not wait again: vLLM keeps its blocks reserved.
         needs_weights = loads or not (state.options.max_offload_tokens == 0 or state.load.had_turn)
         needs_weights |= state.awaits_foreign_transfer
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
-        if wait := self._claims.take_local_hit(state, local, may_load=loads and not has_documents):
+        loads_prefix = loads and self._planner.may_load(state) and not state.is_ingest
+        if wait := self._claims.take_local_hit(state, local, may_load=loads_prefix):
             return wait
         if not loads:
             knows = self._identity.current
             return self._planner.offer_nothing(state, local) if knows else Offer.nothing(local)
-        if has_documents:
-            return self._offer_documents(state, local)
         if state.lookups.current is None:  # the head of the queue has moved on in this step
             self._planner.look_ahead(self._states, prefetches=False)
+        if has_documents and self._find_documents(state):
+            return self._stage.offer(state, local)
         return self._planner.offer(state, local)
-
-    def _offer_documents(self, state: RequestState, local: int) -> Offer | Wait:
-        documents, renamed = state.documents, state.reuses_documents
-        if documents is None or not documents.plan:
-            return Offer.nothing(local)
-        if not self._find_documents(state) or not renamed:
-            return Wait.IN_LINE  # vLLM must ask its own cache again
-        if self._watcher.holds(documents):
-            return Wait.ASIDE
-        tokens = self.documents.loadable(documents, local)
-        return Wait.ASIDE if tokens is None else Offer(Answer(), local, local + tokens)
 
     def allocated(self, vllm_request: Any, tokens: int) -> None:
         """vLLM has given the request blocks for `tokens` tokens that the workers load."""
         if (state := self._states.get(request_id := vllm.id_of(vllm_request))) is None:
             return
         if state.documents is not None:
-            self._watcher.remove(state.documents)
+            with self._guard:
+                self._stage.begin(state, tokens)
         prefill, state.remote_prefill = state.remote_prefill, None
         self._last_work_step = self._metadata.step
         if not tokens:
@@ -347,22 +344,24 @@ class SchedulerSide:
         if offer.by_layer:
             self._unverified.add(state.request, offer.begin, self._metadata.step)
         with self._guard:
-            if state.documents is not None and state.reuses_documents:
-                work = self.documents.work(state.documents, ids_of(tables[0]), offer.begin)
-                self._metadata.documents.append(work)
-                return
-            self._engine.free_unread_blocks(state.request)
-            run_blocks = {rule: self._saves.rules.runs.blocks_of(rule) for rule in self._rules}
-            partial = prefill.partial if prefill else None
-            blocks = blocks_to_load(state.hashes, offer, tables, run_blocks, partial)
-            self._metadata.loads.append(self._load_of(state, offer, blocks))
+            works = [self._stage.work(state, tokens, ids_of(tables[0]))] if offer.fill else []
+            if offer.end > offer.begin:
+                self._add_load(state, offer, prefill.partial if prefill else None)
+            self._metadata.documents += works
             return
         # vLLM relies on a load now, so the workers report one that has failed.
         size = self._rules[0].block_tokens
-        lost = ids_of(tables[0][offer.begin // size : -(-offer.end // size)])
+        lost = ids_of(tables[0][offer.begin // size : -(-(offer.begin + tokens) // size)])
         self._metadata.loads.append(
             Load.lost(request_id, lost, offer.by_layer, self._engine.keeps_prefix)
         )
+
+    def _add_load(self, state: RequestState, offer: Offer, partial: PartialBlock | None) -> None:
+        tables = self._engine.blocks.tables(state.request.request_id)
+        self._engine.free_unread_blocks(state.request)
+        run_blocks = {rule: self._saves.rules.runs.blocks_of(rule) for rule in self._rules}
+        blocks = blocks_to_load(state.hashes, offer, tables, run_blocks, partial)
+        self._metadata.loads.append(self._load_of(state, offer, blocks))
 
     def _load_of(self, state: RequestState, offer: Offer, blocks: list[GroupBlocks]) -> Load:
         lookup = state.lookups.current
@@ -380,7 +379,7 @@ class SchedulerSide:
             offer = self._states[vllm.id_of(vllm_request)].load.offer
             return (
                 offer.answer.sources(offer.begin, offer.end)
-                if offer and offer.answer.missing
+                if offer and offer.answer.missing and offer.fill is None
                 else {}
             )
         return {}
@@ -428,7 +427,7 @@ class SchedulerSide:
             self._claims.save_evicted(step, allocations, metadata.loads)
             if self._identity.current:
                 self._claims.end_step(self._states)
-            self._watcher.watch()
+            self._stage.watcher.watch()
             if self._engine.queue.length() and self._may_look_ahead(has_documents=False):
                 self._planner.look_ahead(self._states, prefetches=True)
         if not step.scheduled:
@@ -465,7 +464,7 @@ class SchedulerSide:
 
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
-        is_exact = self._identity.current and not state.reuses_documents
+        is_exact = self._identity.current and not state.reuse.is_private
         is_exact &= not self._identity.has_mixed_kv
         is_exact &= not (self._probation.doubts_engine or state.saves.is_suspect)
         is_wanted = needs.SAVES in self.features and state.options.max_offload_tokens != 0
@@ -520,7 +519,7 @@ class SchedulerSide:
             for outcomes in (each.outcomes for worker, each in loads if worker == (0, 0)):
                 for request_id, outcome in outcomes.items():
                     if (state := self._states.get(request_id)) and state.documents is not None:
-                        self.documents.ended(state.documents, outcome)
+                        self._stage.end(state, outcome)
 
     def _end_jump(self, state: RequestState, has_failed: bool) -> None:
         if not has_failed:
@@ -602,8 +601,7 @@ class SchedulerSide:
         if (state := self._states.pop(request_id, None)) is None:
             return None
         if state.documents is not None:
-            self._watcher.remove(state.documents)
-            self.documents.remove(state.documents)
+            self._stage.remove(state)
         if state.saves.start is not None and CACHE in self.features:
             with self._guard:
                 if (salt := self._salt_for_saves(state)) is not None:

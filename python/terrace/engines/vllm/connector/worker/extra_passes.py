@@ -9,17 +9,20 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
 from typing import Any
-
-import torch
 
 import terrace
 from terrace.engines.core.documents.auxiliary import AuxiliaryModel
+from terrace.engines.core.documents.content_index import ContentIndex
 from terrace.engines.core.features import CACHE, Features, OptionError, Refusal
 from terrace.engines.core.guard import Guard
 from terrace.engines.vllm.connector.documents.assembly import DocumentJobs
+from terrace.engines.vllm.connector.documents.cells import Cells
 from terrace.engines.vllm.connector.documents.document_store import DocumentStore
+from terrace.engines.vllm.connector.documents.loading import DocumentLoader
+from terrace.engines.vllm.connector.documents.stored_form import StoredForm, shapes_of
 from terrace.engines.vllm.connector.extra_pass.device import Device
 from terrace.engines.vllm.connector.extra_pass.jobs import Budget, Job, Jobs
 from terrace.engines.vllm.connector.extra_pass.layer_inputs import LayerInputs, input_planes
@@ -60,6 +63,7 @@ class ExtraPassRunner:
         self._engine, self._ranks, self._opened = engine, engine.ranks, opened
         if any(feature in self._features for feature in needs.OF_SIDE_PASS):
             self._features.turn_off(side_pass.engine_refusal(engine), *needs.OF_SIDE_PASS)
+            self._features.turn_off(side_pass.prefix_refusal(engine), needs.BESIDE, needs.INPUTS)
         if needs.DOCUMENTS in self._features:
             self._auxiliary = self._auxiliary_model(engine)
 
@@ -106,7 +110,7 @@ class ExtraPassRunner:
         )  # fmt: skip
         self.jobs = Jobs(side, budget, self._statistics)
         if needs.DOCUMENTS in trial.features:
-            self._try(needs.DOCUMENTS, self._set_up_documents, check, opened, device)
+            self._try(needs.DOCUMENTS, self._set_up_documents, check, opened)
         if needs.INPUTS in trial.features:
             self._try(needs.INPUTS, self._set_up_inputs, check, opened)
 
@@ -120,24 +124,28 @@ class ExtraPassRunner:
         except Stopped as error:
             self._refuse(error, feature)
 
-    def _set_up_documents(self, check: SelfCheck, opened: WorkerCaches, device: Device) -> None:
+    def _set_up_documents(self, check: SelfCheck, opened: WorkerCaches) -> None:
+        parts = self._parts
+        shapes = shapes_of(parts.side)
+        specs = [opened.names.of_documents(shape.geometry()) for shape in shapes]
+        namespaces = [opened.client.documents(each.namespace, each.fingerprint) for each in specs]
+        shard = specs[0].shard
+        pairs = zip(shapes, namespaces, strict=True)
+        forms = [StoredForm(parts.side, shape, namespace, shard) for shape, namespace in pairs]
         try:
-            placer, shape = check.checked_placer(), self._parts.side.shape
+            placer = check.checked_placer()
+            reader = check.checked_reader()
+            cells = {form.width: Cells(parts.side, form) for form in forms}
         except Refusal as refusal:
             raise Refusal(f"this model's KV cannot be moved: {refusal}") from refusal
-        stored = opened.names.of_documents(shape.geometry())
-        namespace = opened.client.documents(stored.namespace, stored.fingerprint)
-        wanted = self._options.document_mib << 20
-        limit = int(self._ranks.least(torch.tensor([device.room_for(wanted)])))
-        if limit < wanted and self._ranks.first:
-            log.info(
-                "Terrace: documents get %d MiB of %s, not document_mib; lower "
-                "--gpu-memory-utilization for more", limit >> 20, self._parts.side.device,
-            )  # fmt: skip
-        store = DocumentStore(self._parts, namespace, stored.shard, limit)
-        self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary)
-        self._abilities.documents = stored
-        self._abilities.document_chunks_max = limit // shape.chunk_bytes
+        limit = self._options.document_mib << 20
+        store = DocumentStore(
+            parts, forms[0], ContentIndex(opened.client, namespaces, shard), limit
+        )
+        loader = DocumentLoader(parts, cells, placer)
+        self._documents = DocumentJobs(parts, loader, store, placer, reader, self._auxiliary)
+        self._abilities.documents = dict(zip(cells, specs, strict=True))
+        self._abilities.document_chunks_max = limit // shapes[0].chunk_bytes
 
     def _auxiliary_model(self, engine: Worker) -> AuxiliaryModel | None:
         name = self._options.auxiliary_model
@@ -188,9 +196,15 @@ class ExtraPassRunner:
             self.inputs.keep(metadata.step)
 
     def start(
-        self, metadata: ConnectorMetadata, may_load: Callable[[Load], bool], *, saves: bool
+        self,
+        metadata: ConnectorMetadata,
+        may_load: Callable[[Load], bool],
+        prefixes: Mapping[str, Future[bool]],
+        *,
+        saves: bool,
     ) -> None:
-        """Adds the jobs of a step. saves=False: vLLM's cache may hold KV of other weights."""
+        """Adds the jobs of a step. `prefixes`: by request, whether the load before its documents
+        has succeeded. saves=False: vLLM's cache may hold KV of other weights."""
         if self.jobs is None:
             return
         for load in metadata.loads:
@@ -201,7 +215,7 @@ class ExtraPassRunner:
                 self.jobs.add(overlapped.job(may_load))
         for each in metadata.documents:
             assert self._documents is not None
-            self.jobs.add(self._documents.job(each, saves=saves))
+            self.jobs.add(self._documents.job(each, prefixes.get(each.request), saves=saves))
 
     def advance(self, tokens: int, ended: Collection[str], *, outdated: bool) -> list[Job]:
         """Jobs.advance() within a budget of so many tokens."""

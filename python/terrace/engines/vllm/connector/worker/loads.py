@@ -66,6 +66,9 @@ class Loads:
         self.seem_slow = False  # the last one that has ended was a piece, or has failed
         self.unawaited_layer = ""  # one that has run without waiting for its blocks
         self.unseen_layers: set[str] = set()  # that have never called wait_for_layer()
+        # By request, until both its load and its job have ended: whether the load has succeeded.
+        self._before_jobs: dict[str, Future[bool]] = {}
+        self._half_ended: set[str] = set()  # those of them of which one has ended
         # Of the loads that have ended since the last report:
         self.finished: set[str] = set()  # requests that wait for that, and pieces of jumps
         self._results: LoadResults | None = None
@@ -82,6 +85,20 @@ class Loads:
         """The load runs beside the newest check of the weights. Its end waits for the result."""
         own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
         self._waiting.append(Loading(load, sum(own, array("I")), self._check.newest, step))
+
+    def precede_job(self, request: str) -> Future[bool]:
+        """Before add(), if a job fills the blocks behind those of the request's load. vLLM then
+        learns of one end. Returns whether the load has succeeded."""
+        self._before_jobs[request] = Future()
+        return self._before_jobs[request]
+
+    def _finish(self, request: str) -> None:
+        if request in self._before_jobs and request not in self._half_ended:
+            self._half_ended.add(request)
+            return
+        self._before_jobs.pop(request, None)
+        self._half_ended.discard(request)
+        self.finished.add(request)
 
     def fail(self, load: Load) -> None:
         """Ends a load that has not begun."""
@@ -241,8 +258,10 @@ class Loads:
         self.seem_slow = bool(load.jump or bad)
         self._statistics.add("load_seconds", 0 if load.jump else time.monotonic() - loading.begun)
         self._statistics.add("blocks_loaded", len(loading.ids) - len(bad))
+        if (has_succeeded := self._before_jobs.get(load.request)) is not None:
+            has_succeeded.set_result(not bad)
         if not load.by_layer:
-            self.finished.add(load.request)
+            self._finish(load.request)
         if not bad or loading.is_cancelled:
             return
         self._statistics.add("blocks_load_failed", len(bad))
@@ -256,7 +275,7 @@ class Loads:
 
     def end_job(self, job: Job) -> None:
         """Extra passes have filled the blocks of a request, or some of them."""
-        self.finished.add(job.request)
+        self._finish(job.request)
         self.bad_blocks.update(unfilled := job.blocks[job.filled :])
         if job.failed:
             self._noted().failed.add(job.request)

@@ -166,7 +166,10 @@ class WorkerSide:
         self._is_step_open = not metadata.is_quiet
         if self._caches is None or metadata.is_quiet:
             return
-        self._extra_passes.start(metadata, self._may_load, saves=self._may_save())
+        loading = {load.request for load in metadata.loads}
+        with_prefix = loading.intersection(work.request for work in metadata.documents)
+        prefixes = {request: self.loads.precede_job(request) for request in with_prefix}
+        self._extra_passes.start(metadata, self._may_load, prefixes, saves=self._may_save())
         for load in metadata.loads:
             if load.is_lost:
                 self.loads.fail(load)
