@@ -34,7 +34,12 @@ class PromptSearch:
         spans = _unknown_spans(plan, named, len(tokens))
         if plan.ingest or not plan.by_content or not spans:
             return named
-        matches = yield from self._index.find(tokens, spans, extra, self._deadline)
+        try:
+            matches = yield from self._index.find(tokens, spans, extra, self._deadline)
+        except terrace.Error:
+            if any(source.found is not None for source in named):
+                return named  # the other nodes have answered; the rest counts as missing
+            raise
         found = [Source(m.begin, m.end, m.document, offset=m.offset) for m in matches]
         for finder in self.finders:
             yield from finder.find_ingested([each for each in found if not each.whole], tags)
@@ -42,7 +47,7 @@ class PromptSearch:
         for first in found[:1]:  # it is exact if its ingest had the same tokens before it
             lead = DocumentId.root(tokens[: first.begin], extra)
             first.in_path = lead.then(tokens[first.begin : first.end])
-        kept = [source for source in named if source.whole or not _overlaps(source, found)]
+        kept = [source for source in named if not _overlaps(source, found)]
         return sorted(kept + found, key=lambda source: source.begin)
 
     def prefetch(self, sources: list[Source]) -> Asks[None]:
@@ -68,8 +73,8 @@ class PromptSearch:
 def _unknown_spans(plan: DocumentPlan, named: list[Source], prompt_tokens: int) -> list[range]:
     """Where a document may stand that no name has found."""
     if not plan.searches_prompt:
-        return [range(source.begin, source.end) for source in named if not source.whole]
-    known = [source for source in named if source.whole]
+        return [range(source.begin, source.end) for source in named if source.found is None]
+    known = [source for source in named if source.found is not None]
     begins = [0, *(source.end for source in known)]
     ends = [*(source.begin for source in known), prompt_tokens - 1]  # the engine computes the last
     return list(filter(None, map(range, begins, ends)))
