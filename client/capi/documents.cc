@@ -58,6 +58,7 @@ int32_t terrace_document_keys(terrace_client* client, uint32_t ns, const terrace
   return capi::report(found.status());
 }
 
+// NOLINTNEXTLINE(readability-function-size): the parameters are those of the C interface
 int32_t terrace_document_anchors(terrace_client* client, uint32_t ns, const terrace_document* root,
                                  const uint32_t* tokens, uint32_t count, uint32_t* positions,
                                  uint8_t* keys, uint32_t* found) {
