@@ -3,8 +3,8 @@
 tokens that it reuses. Both divide the ingested files with their own splitters. Neither knows of
 Terrace. Retrieval is random, because it does not matter here.
 
-pip install -r python/benchmarks/requirements-frameworks.txt
-python python/benchmarks/rag_frameworks.py FOLDER --server http://127.0.0.1:8000
+pip install -r python/benchmarks/clients/requirements-frameworks.txt
+python python/benchmarks/clients/rag_frameworks.py FOLDER --server http://127.0.0.1:8000
 
 The server needs the option document_reuse, and `python -m terrace ingest FOLDER` must have run.
 
