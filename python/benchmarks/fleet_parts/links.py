@@ -86,15 +86,17 @@ class Link:
 
 
 class LinkWithLatency(Link):
-    """A transfer begins to move its bytes only after some time."""
+    """A transfer begins to move its bytes only after some time. One that begins with the end of
+    another does not wait, because a node keeps several reads of a load in flight."""
 
     def __init__(self, events: Events, rate: float, seconds: float) -> None:
         super().__init__(events, rate)
         self._seconds = seconds
         self._waiting: dict[Transfer, float] = {}  # with their bytes
+        self._is_ending = False
 
     def add(self, transfer: Transfer | None, size: float) -> None:
-        if transfer is None or not size:
+        if transfer is None or not size or self._is_ending:
             super().add(transfer, size)
             return
         self._waiting[transfer] = size
@@ -102,6 +104,11 @@ class LinkWithLatency(Link):
 
     def remove(self, transfer: Transfer) -> float:
         return self._waiting.pop(transfer, 0) + super().remove(transfer)
+
+    def _end(self, plan: int) -> None:
+        self._is_ending = True
+        super()._end(plan)
+        self._is_ending = False
 
     def _begin(self, transfer: Transfer) -> None:
         if transfer in self._waiting:

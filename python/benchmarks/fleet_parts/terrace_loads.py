@@ -147,7 +147,11 @@ class SimulatedLoads:
             return
         self._clock.publish()
         load.late_at = self._events.now + load.deadline
-        load.real = load.submit()
+        try:
+            load.real = load.submit()
+        except terrace.Error as refusal:  # its node has failed since the worker planned it
+            self._end(load, refusal.status)
+            return
         load.real.tag = load
         self._clock.settle()
         self._take_real_results()
