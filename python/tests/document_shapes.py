@@ -99,7 +99,7 @@ WITHOUT_NEW_DOCUMENTS = (follow_ups, other_questions, a_short_quotation)
 
 
 class Meter:
-    """Counts the tokens that pass the model of an engine in this process, whoever calls it."""
+    """Counts the tokens that pass an engine's model here, in its steps and in extra passes."""
 
     def __init__(self, engine):
         self.engine = engine
