@@ -5,10 +5,14 @@
 namespace terrace {
 namespace {
 
-/// The tiers that a load of both objects is as slow as. A higher bit is a slower tier.
+/// A lower bit is a faster tier.
+TierMask fastest_of(TierMask tiers) {
+  return static_cast<TierMask>(tiers & -tiers);
+}
+
+/// The tiers that have both objects, and the slowest one that a load of both reads.
 TierMask slower_tiers(TierMask a, TierMask b) {
-  const auto both = static_cast<TierMask>(a & b);
-  return both != 0 ? both : std::max(a, b);
+  return static_cast<TierMask>((a & b) | std::max(fastest_of(a), fastest_of(b)));
 }
 
 /// Of a load that needs both objects. The bytes stay those of the first one.
