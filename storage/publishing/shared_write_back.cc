@@ -29,6 +29,7 @@ constexpr Nanos kShareRest = seconds(1);  // pause after a failure
 constexpr Nanos kOverfullWaitMax = seconds(30);
 constexpr Nanos kFinishTime = seconds(20);
 constexpr size_t kJobsMax = 16384;
+constexpr size_t kKeptJobsSeenMax = 64;    // in a search for those to skip
 constexpr uint32_t kVictimsSeenMax = 512;  // of the next to be evicted
 constexpr uint32_t kScannedPerStep = 8192;
 constexpr uint32_t kUnitsOfWindowMax = 16;  // a window shares blocks with those of earlier turns
@@ -131,15 +132,19 @@ void SharedWriteBack::take_paused(bool all) {
 /// For the jobs that still wait after a step. Once the node evicts a prompt's end, the rest would
 /// follow before its turn.
 void SharedWriteBack::skip_old_jobs() {
-  while (!jobs_.empty()) {
-    const Job& job = jobs_.front();
+  // A prompt that is being written stays on the node, and must not hide the jobs behind it.
+  for (size_t kept = 0; kept < std::min(jobs_.size(), kKeptJobsSeenMax);) {
+    const Job& job = jobs_[kept];
     const Nanos waited = store_.loop->now() - job.since;
     const bool has_lost_end = job.is_prompt && !exists(job.objects.front());
     const bool is_late = waited > kJobWaitMax && passes_.empty();
     const bool is_old = is_late || (has_lost_end && waited > kPromptPause);
-    if (!is_old && jobs_.size() <= kJobsMax) return;
+    if (!is_old && jobs_.size() <= kJobsMax) {
+      ++kept;
+      continue;
+    }
     store_.metrics.shared.prompts_skipped.add();
-    jobs_.pop_front();
+    jobs_.erase(jobs_.begin() + static_cast<ptrdiff_t>(kept));
   }
 }
 

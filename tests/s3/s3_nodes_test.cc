@@ -107,6 +107,8 @@ TEST_F(S3Nodes, the_sweeper_brings_it_below_its_size) {
     ASSERT_EQ(client.put("s" + std::to_string(i), kBytes, Durability::shared), StatusCode::kOk);
   }
   ASSERT_TRUE(eventually([&] { return node->counter("shared_swept_objects") >= 5; }));
+  // With so short a grace, it would delete the objects by which a starting node tests the server.
+  node->kill();
   // The remaining objects are complete.
   const auto other = start();
   TestClient reader(other->endpoint());
