@@ -96,6 +96,15 @@ proto::ExplainReply explain_reply(const NodeContext& context, NamespaceId ns, co
   return out;
 }
 
+namespace {
+template <class Pass, class Progress>
+void set_end(const Pass& pass, Progress* out) {
+  out->set_code(static_cast<int32_t>(pass.result.code()));
+  out->set_message(pass.result.message());
+  out->set_over(pass.over);
+}
+}  // namespace
+
 proto::VerifyProgress verify_progress(const VerifyPass& pass) {
   proto::VerifyProgress out;
   out.set_expected(pass.expected);
@@ -103,9 +112,7 @@ proto::VerifyProgress verify_progress(const VerifyPass& pass) {
   out.set_bytes(pass.bytes);
   out.set_bad(pass.bad);
   out.set_skipped(pass.skipped);
-  out.set_code(static_cast<int32_t>(pass.result.code()));
-  out.set_message(pass.result.message());
-  out.set_over(pass.over);
+  set_end(pass, &out);
   return out;
 }
 
@@ -113,9 +120,7 @@ proto::PublishAllProgress publish_progress(const PublishPass& pass) {
   proto::PublishAllProgress out;
   out.set_published(pass.objects);
   out.set_lacking(pass.lacking);
-  out.set_code(static_cast<int32_t>(pass.result.code()));
-  out.set_message(pass.result.message());
-  out.set_over(pass.over);
+  set_end(pass, &out);
   return out;
 }
 
@@ -124,9 +129,7 @@ proto::ResizeProgress resize_progress(const ResizePass& pass) {
   out.set_target(pass.target);
   out.set_bytes(pass.bytes);
   out.set_to_leave(pass.to_leave);
-  out.set_code(static_cast<int32_t>(pass.result.code()));
-  out.set_message(pass.result.message());
-  out.set_over(pass.over);
+  set_end(pass, &out);
   return out;
 }
 
