@@ -158,6 +158,26 @@ std::optional<ObjectInfo> ChunkStore::find(NamespaceId ns, const ChunkKey& key) 
   return find_object(store_, ns, key);
 }
 
+std::vector<std::optional<ObjectInfo>> ChunkStore::find_all(NamespaceId ns,
+                                                            std::span<const ChunkKey> keys,
+                                                            std::vector<Pin>* pins) {
+  const std::vector<uint32_t> ids = store_.index.find_all(ns, keys);
+  std::vector<std::optional<ObjectInfo>> infos;
+  infos.reserve(keys.size());
+  for (size_t i = 0; i < keys.size(); ++i) {
+    infos.push_back(find_object(store_, ns, keys[i], ids[i]));
+    if (pins != nullptr && ids[i] != kNoEntry) store_.catalog->will_change_hold(ids[i]);
+  }
+  if (pins == nullptr) return infos;
+  pins->reserve(pins->size() + keys.size());
+  for (size_t i = 0; i < keys.size(); ++i) {
+    if (ids[i] == kNoEntry || !infos[i]) continue;
+    store_.catalog->pin(ids[i]);
+    pins->push_back(Pin(store_.catalog, ids[i]));
+  }
+  return infos;
+}
+
 /// Each pass follows one pointer for all objects, so that their cache misses overlap.
 void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const {
   will_find(ns, keys);
@@ -173,13 +193,6 @@ void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const
   for (const ArenaSpace* copy : copies) {
     const std::byte* const header = copy->first_run().data();
     for (size_t at = 0; at < 256; at += 64) prefetch_line(header + at);
-  }
-}
-
-void ChunkStore::will_pin(NamespaceId ns, std::span<const ChunkKey> keys) const {
-  for (const ChunkKey& key : keys) {
-    const uint32_t id = store_.index.find(ns, key);
-    if (id != kNoEntry) store_.catalog->will_change_hold(id);
   }
 }
 
@@ -243,16 +256,12 @@ void ChunkStore::replaced(NamespaceId ns, std::span<const ChunkKey> keys) {
 
 ShadowGains ChunkStore::requested(const PromptUse& prompt, size_t found) {
   std::vector<uint32_t> objects;
-  if (prompt.whole) {
-    objects.reserve(prompt.names.size());
-    store_.index.prefetch(prompt.names);
-    for (const uint64_t name : prompt.names) objects.push_back(store_.index.find_by_name(name));
-  }
+  if (prompt.whole) objects = store_.index.find_all(prompt.names);
   PromptUse with_objects = prompt;
   with_objects.objects = objects;
   store_.policy->requested(with_objects);
   if (prompt.optional) return {};  // no use, so none in the shadow caches either
-  const ShadowGains gains = store_.guard->requested(prompt, found);
+  const ShadowGains gains = store_.guard->requested(with_objects, found);
   if (prompt.places.empty()) {
     const size_t hits = std::min(std::max<size_t>(found, prompt.usable), prompt.names.size());
     store_.admission->requested(static_cast<double>(prompt.names.size() - hits), gains.lru);

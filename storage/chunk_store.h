@@ -155,12 +155,14 @@ class ChunkStore {
   /// nor as a miss in the statistics (see touch() and count_miss()). An object that only the shared
   /// tier has, as far as this node knows, has 0 sections, because its header has not been read.
   std::optional<ObjectInfo> find(NamespaceId ns, const ChunkKey& key) const;
+  /// find() for each key, but faster. `pins` (may be null) gets a pin() of each found object that
+  /// the node's own tiers have.
+  std::vector<std::optional<ObjectInfo>> find_all(NamespaceId ns, std::span<const ChunkKey> keys,
+                                                  std::vector<Pin>* pins);
   /// This is no use either. nullopt: the node's own tiers do not have the object.
   std::optional<ObjectTraits> describe(NamespaceId ns, const ChunkKey& key) const;
   /// A hint that calls with these keys follow. They then find their objects faster.
   void will_find(NamespaceId ns, std::span<const ChunkKey> keys) const;
-  /// The same for pin(), after will_find().
-  void will_pin(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// The same for open_resident(), with a few dozen keys.
   void will_open(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Counts a use of each of these keys, which are in prefix order. The last key is touched first,

@@ -65,41 +65,45 @@ uint32_t Index::find_by_name(uint64_t name) const {
   return id;
 }
 
-void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
-  std::array<uint64_t, kPrefetchedTogether> names{};
-  for (size_t first = 0; first < keys.size(); first += names.size()) {
-    const size_t count = std::min(names.size(), keys.size() - first);
-    for (size_t i = 0; i < count; ++i) names[i] = block_name(ns, keys[first + i]);
-    prefetch(std::span(names).first(count));
+std::vector<uint32_t> Index::find_all(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  std::vector<uint64_t> names(keys.size());
+  for (size_t i = 0; i < keys.size(); ++i) names[i] = block_name(ns, keys[i]);
+  std::vector<uint32_t> ids = find_all(names);
+  for (size_t i = 0; i < keys.size(); ++i) {
+    if (ids[i] == kNoEntry) continue;
+    const IndexEntry& entry = entries_[ids[i]];
+    // Objects can share their short name.
+    if (entry.ns != ns || entry.key != keys[i]) ids[i] = find(ns, keys[i]);
   }
+  return ids;
 }
 
-void Index::prefetch(std::span<const uint64_t> names) const {
-  if (buckets_used_ == 0) return;
-  struct Walk {
-    uint64_t name;
-    uint32_t at;  // a bucket at first, then an entry of its chain
-  };
-  std::array<Walk, kPrefetchedTogether> walks{};
-  for (size_t first = 0; first < names.size(); first += walks.size()) {
-    size_t count = std::min(walks.size(), names.size() - first);
+std::vector<uint32_t> Index::find_all(std::span<const uint64_t> names) const {
+  std::vector<uint32_t> ids(names.size(), kNoEntry);
+  if (buckets_used_ == 0) return ids;
+  std::array<uint32_t, kPrefetchedTogether> walking{};  // indices of names
+  for (size_t first = 0; first < names.size(); first += walking.size()) {
+    size_t count = std::min(walking.size(), names.size() - first);
     for (size_t i = 0; i < count; ++i) {
-      walks[i] = {names[first + i], bucket_of(hash_of(names[first + i]))};
-      prefetch_line(&buckets_[walks[i].at]);
+      walking[i] = static_cast<uint32_t>(first + i);
+      ids[first + i] = bucket_of(hash_of(names[first + i]));  // an entry of its chain later
+      prefetch_line(&buckets_[ids[first + i]]);
     }
-    // Each pass takes all chains one step further, until they reach their keys.
+    // Each pass takes all chains one step further, until they reach their names or end.
     for (bool in_bucket = true; count > 0; in_bucket = false) {
-      for (const Walk walk : std::span(walks).first(std::exchange(count, 0))) {
-        if (!in_bucket && name_in_index(entries_[walk.at]) == walk.name) continue;
-        const uint32_t id = in_bucket ? buckets_[walk.at] - 1 : entries_[walk.at].chain;
+      for (const uint32_t name : std::span(walking).first(std::exchange(count, 0))) {
+        uint32_t& id = ids[name];
+        if (!in_bucket && name_in_index(entries_[id]) == names[name]) continue;
+        id = in_bucket ? buckets_[id] - 1 : entries_[id].chain;
         if (id == kNoEntry) continue;
         const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
         prefetch_line(entry);
         prefetch_line(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
-        walks[count++] = {walk.name, id};
+        walking[count++] = name;
       }
     }
   }
+  return ids;
 }
 
 /// Buckets split in their order, so the entries of the next ones can load meanwhile.

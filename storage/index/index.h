@@ -79,11 +79,12 @@ class Index {
   uint32_t find(NamespaceId ns, const ChunkKey& key) const;
   /// An object with this block_name(); kNoEntry if there is none.
   uint32_t find_by_name(uint64_t name) const;
-  /// Loads what find() will read for these keys into the CPU's cache. The cache misses of all keys
-  /// then overlap.
-  void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const;
-  /// The same for find_by_name().
-  void prefetch(std::span<const uint64_t> names) const;
+  /// find_by_name() for each name. It is faster, because the cache misses of all names overlap.
+  std::vector<uint32_t> find_all(std::span<const uint64_t> names) const;
+  /// The same for find().
+  std::vector<uint32_t> find_all(NamespaceId ns, std::span<const ChunkKey> keys) const;
+  /// Loads what find() will read for these keys into the CPU's cache.
+  void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const { find_all(ns, keys); }
   /// Adds a new entry with this name. The name must not be in the index.
   uint32_t insert(NamespaceId ns, const ChunkKey& key);
   /// Removes the entry from the hash table. The entry stays valid until release().

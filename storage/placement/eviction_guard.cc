@@ -33,7 +33,14 @@ void EvictionGuard::start() {
 ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
   StoreMetrics& metrics = *parts_.metrics;
   resize_shadows();
-  const SampledHits hits = shadows_.requested(prompt, found, caused_gap(prompt, found));
+  ShadowFeed::BytesOf bytes_of;
+  if (!prompt.objects.empty()) {
+    bytes_of = [this, &prompt](size_t index) {
+      const uint32_t id = prompt.objects[index];
+      return id == kNoEntry ? 0 : (*parts_.index)[id].stored_bytes();
+    };
+  }
+  const SampledHits hits = shadows_.requested(prompt, found, caused_gap(prompt, found), bytes_of);
   metrics.sampled_blocks.add(hits.asked);
   metrics.sampled_hits.add(hits.real);
   metrics.sampled_lru_hits.add(hits.lru);

@@ -46,6 +46,10 @@ double seconds_of(Nanos time) {
   return std::chrono::duration<double>(time).count();
 }
 
+Nanos time_of(const PromptUse& prompt) {
+  return std::chrono::round<Nanos>(std::chrono::duration<double>(prompt.time_s));
+}
+
 /// At most `count` of the objects, the oldest of them first. Reorders `objects`.
 std::vector<ReuseStats::Object> youngest(std::vector<ReuseStats::Object>* objects, size_t count) {
   const auto end = objects->begin() + static_cast<ptrdiff_t>(std::min(count, objects->size()));
@@ -87,6 +91,11 @@ PrefixPolicy::PrefixPolicy(PolicyKind kind, Tier lowest, std::unique_ptr<ReuseMo
 /// The learner of another policy links objects by that policy's ids, so its links are left out.
 ReuseLearner::Facts PrefixPolicy::learned_facts(uint32_t id, Nanos now) {
   if (learner_ == nullptr) return {};
+  if (flags_[id].is_further_shard) {
+    const uint64_t name = records_[units_.first(units_.of(id))].name;
+    const ReuseLearner::Facts run = learner_->facts(name, seconds_of(now));
+    return {.outlook = run.outlook, .depth = run.depth};
+  }
   if (!is_shadow()) return learner_->stored(records_[id].name, id, seconds_of(now));
   const ReuseLearner::Facts its = learner_->facts(records_[id].name, 0);
   return {.outlook = its.outlook, .depth = its.depth};
@@ -205,6 +214,7 @@ void PrefixPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
 
 void PrefixPolicy::leave_unit(uint32_t id) {
   flags_[id].stated = false;
+  flags_[id].is_further_shard = false;
   units_.leave(id);
 }
 
@@ -218,6 +228,7 @@ void PrefixPolicy::join_new(uint32_t id, const ReuseLearner::Facts& its) {
     if (now - records_[other].last_use >= kStaleAfter) leave_unit(other);
   }
   if (its.uses > 0) units_.make_first(id);  // the learner knows the unit by this object
+  share_outlook(id, its);
   if (its.uses > 0 && !its.ended) {
     const auto asked = [this, id] {
       return requested_units_.time_of_miss(records_[id].name).value_or(records_[id].last_use);
@@ -230,11 +241,62 @@ void PrefixPolicy::join_new(uint32_t id, const ReuseLearner::Facts& its) {
   inherit_outlook(id, units_.first(before));
 }
 
+/// The learner's records of further shards may be older than the run's last request, or gone. So
+/// the shards that a put brings back take the outlook of the first one, in any order of the puts.
+void PrefixPolicy::share_outlook(uint32_t id, const ReuseLearner::Facts& its) {
+  const uint32_t unit = units_.of(id);
+  const uint32_t first = units_.first(unit);
+  if (learner_ == nullptr) return;  // a restart with another policy recalls outlooks too
+  if (units_.position(unit).kind != UnitKind::run || !records_[first].outlook.known()) return;
+  const auto take = [this, first](uint32_t shard) {
+    const InPrompt own = in_prompt(shard);
+    learner_->share_outlook(records_[shard].name, records_[first].outlook);
+    expect(shard, {.outlook = records_[first].outlook, .depth = in_prompt(first).depth},
+           own.fetch_due == 1);
+    change(shard);
+  };
+  if (its.uses == 0 && id != first) take(id);
+  if (its.uses == 0) return;
+  for (uint32_t shard = units_.next(id); shard != kNoEntry; shard = units_.next(shard)) take(shard);
+}
+
 void PrefixPolicy::requested(const PromptUse& prompt) {
+  if (!prompt.has_further_shards() || prompt.objects.empty()) return note_objects(prompt);
+  const size_t noted = note_further_shards(prompt);
+  if (noted < prompt.names.size()) note_objects(prompt.without_first(noted));
+}
+
+/// Stored shards take the request from their run, so the learner needs no records of them. Returns
+/// how many of the first objects are such shards, and already follow each other.
+size_t PrefixPolicy::note_further_shards(const PromptUse& part) {
+  const Nanos asked = time_of(part);
+  size_t count = 0;
+  for (; count < part.objects.size(); ++count) {
+    const uint32_t id = part.objects[count];
+    if (!requested_units_.is_in_run(id, part.places[count])) break;
+    const uint32_t parent = tree_.parent_of(id);
+    const bool is_linked = count > 0 ? parent == part.objects[count - 1]
+                                     : part.before == 0 || records_.is(parent, part.before);
+    if (!is_linked) break;
+    flags_[id].is_further_shard = true;
+    const bool uses = note_use(id, part, asked);
+    const size_t place = part.places[count];
+    expect(id, learner_ != nullptr ? learner_->facts_at(place) : ReuseLearner::Facts(), uses);
+    if (is_end(id)) change(id);
+  }
+  limit_changed();
+  return count;
+}
+
+bool PrefixPolicy::is_end(uint32_t id) const {
+  return std::ranges::any_of(lists_, [id](const EndLists& each) { return each.is_end(id); });
+}
+
+void PrefixPolicy::note_objects(const PromptUse& prompt) {
   if (learner_ != nullptr) learner_->learn(prompt);
   gets_copies_ |= prompt.whole;
   if (!prompt.whole && seconds_of(now_) <= prompt.time_s) return;  // nothing has overtaken it
-  const auto asked = std::chrono::round<Nanos>(std::chrono::duration<double>(prompt.time_s));
+  const Nanos asked = time_of(prompt);
   now_ = std::max(now_, asked);
   find_objects(prompt);
   if (prompt.whole) requested_units_.join(prompt, ids_, asked);
@@ -253,6 +315,20 @@ void PrefixPolicy::find_objects(const PromptUse& prompt) {
   }
 }
 
+/// Returns whether the request counts as a use. It does not if a later use has overtaken it.
+bool PrefixPolicy::note_use(uint32_t id, const PromptUse& prompt, Nanos asked) {
+  const uint32_t unit = units_.of(id);
+  const bool overtook = records_[id].last_use > asked;
+  const bool uses = !overtook && !prompt.optional;
+  if (uses) records_.used(id, asked);
+  if (uses && unit != kNoEntry) units_.use(unit, asked);
+  if (overtook && unit != kNoEntry) {
+    units_.note_miss(units_.name(unit), asked);
+    units_.reconnect(unit);
+  }
+  return uses;
+}
+
 /// For the stored object of prompt.names[index].
 void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos asked) {
   const uint32_t id = ids_[index];
@@ -260,13 +336,10 @@ void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos ask
   const bool overtook = records_[id].last_use > asked;
   if (!overtook && !prompt.whole) return;
   if (learner_ == nullptr && unit == kNoEntry) return;  // the order of its fetch must count
-  const bool uses = !overtook && !prompt.optional;
-  if (uses) records_.used(id, asked);
-  if (uses && unit != kNoEntry) units_.use(unit, asked);
-  if (overtook && unit != kNoEntry) {
-    units_.note_miss(units_.position(unit).unit, asked);
-    units_.reconnect(unit);
-  }
+  const bool uses = note_use(id, prompt, asked);
+  flags_[id].is_further_shard = false;
+  // Further shards find the learner's record by the first object.
+  if (unit != kNoEntry && prompt.has_more_parts && units_.first(unit) != id) units_.make_first(id);
   const bool is_before_miss = index + 1 < ids_.size() && ids_[index + 1] == kNoEntry;
   if (unit != kNoEntry && prompt.places.empty()) {
     units_.set_grows(unit, is_before_miss, [asked] { return asked; });

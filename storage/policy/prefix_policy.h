@@ -106,9 +106,10 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   struct Flags {
     bool changed : 1 = false;  // the object is in changed_
     bool replaced : 1 = false;
-    bool admitted : 1 = false;  // NVMe has it or needs it; only without a unit
-    bool stated : 1 = false;    // it came with its position, so its row has that too
-    bool recalled : 1 = false;  // the statistics of the last run had it
+    bool admitted : 1 = false;          // NVMe has it or needs it; only without a unit
+    bool stated : 1 = false;            // it came with its position, so its row has that too
+    bool is_further_shard : 1 = false;  // the learner knows it by the first object of its unit
+    bool recalled : 1 = false;          // the statistics of the last run had it
   };
   static constexpr size_t kOrphans = 4096;
   const EndLists& lists(Tier tier) const { return lists_[static_cast<size_t>(tier)]; }
@@ -123,7 +124,12 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   void end_torn_saves(uint64_t unit_name, uint64_t name, const QueuedRequestSearch& queued);
   void leave_unit(uint32_t id);
   void join_new(uint32_t id, const ReuseLearner::Facts& its);
+  void share_outlook(uint32_t id, const ReuseLearner::Facts& its);
+  size_t note_further_shards(const PromptUse& part);
+  void note_objects(const PromptUse& prompt);
   void find_objects(const PromptUse& prompt);
+  bool note_use(uint32_t id, const PromptUse& prompt, Nanos asked);
+  bool is_end(uint32_t id) const;
   void note_request(const PromptUse& prompt, size_t index, Nanos asked);
   void inherit_outlook(uint32_t id, uint32_t parent);
   bool is_admitted(uint32_t id) const;

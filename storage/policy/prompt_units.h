@@ -129,6 +129,7 @@ class PromptUnits {
   /// blocks with that of its prompt, so the earlier window gets the same last use.
   void follow_window(uint32_t unit, uint32_t before);
   Nanos last_use(uint32_t unit) const { return units_[unit].last_use; }
+  uint64_t name(uint32_t unit) const { return units_[unit].name; }
   uint32_t parent(uint32_t unit) const { return units_[unit].parent; }
   /// Accepts kNoEntry.
   PromptPosition position(uint32_t unit) const;

@@ -10,6 +10,11 @@ void RequestedUnits::join(const PromptUse& part, std::span<const uint32_t> ids, 
   if (!part.cold && part.kind != PartKind::other) join_other_part(part, ids);
 }
 
+bool RequestedUnits::is_in_run(uint32_t id, size_t place) const {
+  const uint32_t unit = id == kNoEntry ? kNoEntry : units_->of(id);
+  return unit != kNoEntry && place < runs_.size() && units_->name(unit) == runs_[place].unit;
+}
+
 PromptPosition RequestedUnits::position_of_put(uint64_t name, const PromptPosition& stated) {
   if (stated.known() && stated.kind != UnitKind::block) return stated;
   const PromptPosition missed = find_missed(name).position;

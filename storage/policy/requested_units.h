@@ -20,6 +20,8 @@ class RequestedUnits {
   /// Takes each part of a whole prompt, the first part first. `ids`: the object of each name, or
   /// kNoEntry.
   void join(const PromptUse& part, std::span<const uint32_t> ids, Nanos asked);
+  /// Whether the object is in the unit of the current request's run at this place.
+  bool is_in_run(uint32_t id, size_t place) const;
   /// As in EvictionPolicy.
   PromptPosition position_of_put(uint64_t name, const PromptPosition& stated);
   /// Of the last request that has missed the object with this name, if that was recently.

@@ -1,14 +1,19 @@
 #include "storage/policy/reuse_model.h"
 
 #include <algorithm>
+#include <array>
 #include <bit>
 #include <cmath>
+#include <numbers>
 
 namespace terrace {
 namespace {
 
 constexpr double kFirstEdge = 0.25;  // seconds
-constexpr double kBinsPerOctave = 4;
+/// The powers of the fourth root of 2.
+constexpr std::array kEdgesInOctave{1.0, 1.189207115002721, std::numbers::sqrt2, 1.681792830507429};
+constexpr double kBinsPerOctave = kEdgesInOctave.size();
+constexpr double kRatioMax = 1e18;        // beyond the last bin
 constexpr uint32_t kRebuildAfter = 1024;  // observations; rebuilding takes less than a millisecond
 constexpr double kForgetAt = 1 << 20;     // objects of a class at which all its counts are halved
 // The largest valid count. Halving can leave a class with more intervals than objects.
@@ -26,8 +31,7 @@ constexpr unsigned kOctavesPerGapClass = 3;
 void UseHistory::use_again(double gap_s) {
   if (uses < 0xFFFF) ++uses;
   last_gap =
-      gap_s < 1 ? 0
-                : static_cast<uint8_t>(std::min(std::floor(std::log2(gap_s)) + 1, double{kGapMax}));
+      gap_s < 1 ? 0 : static_cast<uint8_t>(std::min<int>(std::ilogb(gap_s), kGapMax - 1) + 1);
 }
 
 double UseHistory::last_gap_s() const {
@@ -50,8 +54,14 @@ size_t GapHistogram::class_of(const UseHistory& history) {
 
 size_t GapHistogram::bin_of(double gap_s) {
   if (gap_s < kFirstEdge) return 0;
-  const double bin = 1 + std::floor(std::log2(gap_s / kFirstEdge) * kBinsPerOctave);
-  return static_cast<size_t>(std::min<double>(bin, kBins - 1));
+  // Each use of each object comes here, and log2() would take most of its time.
+  const double ratio = std::min(gap_s / kFirstEdge, kRatioMax);
+  const auto whole = static_cast<uint64_t>(ratio);
+  const size_t octave = static_cast<size_t>(std::bit_width(whole)) - 1;
+  const double in_octave = ratio / static_cast<double>(std::bit_floor(whole));
+  const auto below =
+      std::ranges::count_if(kEdgesInOctave, [=](double e) { return e <= in_octave; });
+  return std::min(octave * kEdgesInOctave.size() + static_cast<size_t>(below), kBins - 1);
 }
 
 void GapHistogram::first_use() {
@@ -59,8 +69,9 @@ void GapHistogram::first_use() {
 }
 
 void GapHistogram::used_again(const UseHistory& before, double gap_s) {
-  classes_[class_of(before)].gaps[bin_of(gap_s)] += 1;
-  pooled_.gaps[bin_of(gap_s)] += 1;
+  const size_t bin = bin_of(gap_s);
+  classes_[class_of(before)].gaps[bin] += 1;
+  pooled_.gaps[bin] += 1;
   UseHistory after = before;
   after.use_again(gap_s);
   count(class_of(after));

@@ -4,7 +4,10 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
+#include <functional>
 #include <numeric>
+#include <utility>
 
 #include "storage/policy/prefix_policy.h"
 
@@ -277,6 +280,119 @@ TEST_F(WholePromptTest, an_answer_has_the_value_of_its_prompt) {
   EXPECT_NEAR(policy_.value(kStates + 1, now_) / policy_.value(kBlocks - 1, now_), 1, 1e-3);
   evict(2 * kBlocks - 1);
   EXPECT_TRUE(policy_.units().unreachable(kStates + 1));
+}
+
+/// A node's requests name the stored objects, so further shards take them from their runs. The
+/// oracle gets no objects, and so learns of each shard by itself.
+class FurtherShardsTest : public ::testing::Test {
+ protected:
+  static constexpr uint32_t kRuns = 12, kShards = 3;
+  static uint64_t name_of(uint32_t id) { return 1000 + id; }
+
+  void request(uint32_t runs) {
+    std::vector<uint32_t> places(runs);
+    std::iota(places.begin(), places.end(), 0);
+    for (uint32_t shard = 0; shard < kShards; ++shard) {
+      std::vector<uint64_t> names(runs);
+      std::iota(names.begin(), names.end(), name_of(shard * kRuns));
+      std::vector<uint32_t> ids(runs, kNoEntry);
+      std::iota(ids.begin(), ids.begin() + stored_, shard * kRuns);
+      PromptUse use{.time_s = std::chrono::duration<double>(now_).count(), .names = names};
+      use.whole = true;
+      use.has_more_parts = shard == 0;
+      if (shard > 0) use.places = places;
+      oracle_.requested(use);
+      use.objects = ids;
+      policy_.requested(use);
+    }
+  }
+  /// For the runs from `first` to the last stored one, in this order of the shards.
+  void for_objects(uint32_t first, const std::array<uint32_t, kShards>& shards,
+                   const std::function<void(PrefixPolicy*, uint32_t id)>& act) {
+    for (uint32_t run = first; run < stored_; ++run) {
+      for (const uint32_t shard : shards) {
+        for (PrefixPolicy* const each : {&policy_, &oracle_}) act(each, shard * kRuns + run);
+      }
+    }
+  }
+  void put(uint32_t runs, const std::array<uint32_t, kShards>& shards) {
+    for_objects(std::exchange(stored_, runs), shards, [this](PrefixPolicy* policy, uint32_t id) {
+      const uint32_t run = id % kRuns;
+      const PromptPosition position{UnitKind::run, run + 1, run};
+      policy->known(id, {.name = name_of(id), .bytes = 1'000'000, .position = position}, now_);
+      policy->entered(Tier::dram, 0, id);
+    });
+  }
+  void expect_same_values() {
+    const Nanos later = now_ + seconds(20);
+    for_objects(0, {0, 1, 2}, [&](PrefixPolicy* policy, uint32_t id) {
+      EXPECT_EQ(policy->value(id, later), oracle_.value(id, later)) << id;
+      EXPECT_EQ(policy->facts(id, later).uses, oracle_.facts(id, later).uses) << id;
+    });
+    const size_t objects = size_t{stored_} * kShards;
+    const auto runs_in_order = [&](PrefixPolicy& policy) {
+      std::vector<uint32_t> victims = first_victims(policy, Tier::dram, 0, later, objects);
+      for (uint32_t& id : victims) id %= kRuns;
+      return victims;
+    };
+    EXPECT_EQ(runs_in_order(policy_), runs_in_order(oracle_));
+  }
+  /// Each pause is longer than the learner keeps the outlook of a request.
+  void converse() {
+    for (uint32_t runs = 3; runs <= kRuns; runs += 3) {
+      now_ += seconds(700);
+      request(runs);
+      expect_same_values();
+      now_ += seconds(25);
+      for_objects(0, {2, 0, 1},
+                  [this](PrefixPolicy* policy, uint32_t id) { policy->used(id, now_); });
+      put(runs, {1, 0, 2});
+      expect_same_values();
+    }
+  }
+
+  PrefixPolicy policy_, oracle_;
+  uint32_t stored_ = 0;  // runs
+  Nanos now_ = seconds(1000);
+};
+
+TEST_F(FurtherShardsTest, they_have_the_values_that_their_own_records_would_give) {
+  converse();
+  const double now_s = std::chrono::duration<double>(now_).count();
+  EXPECT_TRUE(oracle_.learner().outlook(name_of(kRuns), now_s).known());
+  EXPECT_FALSE(policy_.learner().outlook(name_of(kRuns), now_s).known());
+}
+
+TEST_F(FurtherShardsTest, a_policy_without_a_learner_takes_one_beside_a_recalled_shard) {
+  converse();
+  UseScan scan(now_);
+  std::optional<ReuseStats> memory;
+  while (!memory) memory = policy_.remember_step(&scan);
+  const PromptPosition position{UnitKind::run, 1, 0};
+  for (const PolicyKind kind : {PolicyKind::lru, PolicyKind::value}) {
+    PrefixPolicy restarted(kind);
+    ASSERT_TRUE(restarted.recall(*memory, now_));
+    restarted.known_again(0, {.name = name_of(0), .bytes = 1, .position = position}, now_);
+    restarted.recall_over();
+    restarted.known(1, {.name = name_of(kRuns), .bytes = 1, .position = position}, now_);
+    EXPECT_TRUE(restarted.units().same_unit(0, 1));
+  }
+}
+
+TEST_F(FurtherShardsTest, they_get_these_values_back_with_a_second_save) {
+  converse();
+  for (const auto& order : {std::array<uint32_t, kShards>{0, 1, 2}, {2, 1, 0}, {1, 0, 2}}) {
+    now_ += seconds(700);
+    request(kRuns);
+    for_objects(0, order, [](PrefixPolicy* policy, uint32_t id) {
+      policy->left(Tier::dram, id);
+      policy->forgotten(id);
+    });
+    stored_ = 0;
+    now_ += seconds(30);
+    put(kRuns, order);
+    expect_same_values();
+  }
 }
 }  // namespace
 }  // namespace terrace

@@ -26,7 +26,11 @@ ObjectInfo info_of(const StoreParts& store, uint32_t id) {
 }
 
 std::optional<ObjectInfo> find_object(StoreParts& store, NamespaceId ns, const ChunkKey& key) {
-  const uint32_t id = store.index.find(ns, key);
+  return find_object(store, ns, key, store.index.find(ns, key));
+}
+
+std::optional<ObjectInfo> find_object(StoreParts& store, NamespaceId ns, const ChunkKey& key,
+                                      uint32_t id) {
   if (id != kNoEntry) {
     const ObjectInfo info = info_of(store, id);
     if (info.tiers != 0 || !store.index[id].has(IndexEntry::on_nvme)) return info;

@@ -11,6 +11,9 @@ namespace terrace {
 
 /// As ChunkStore::find.
 std::optional<ObjectInfo> find_object(StoreParts& store, NamespaceId ns, const ChunkKey& key);
+/// The same after Index::find(), which has returned `id`.
+std::optional<ObjectInfo> find_object(StoreParts& store, NamespaceId ns, const ChunkKey& key,
+                                      uint32_t id);
 /// What the store knows of an object in this node's index, including whether the shared tier has
 /// it.
 ObjectInfo info_of(const StoreParts& store, uint32_t id);

@@ -31,6 +31,7 @@ void LookedUpKeys::add(NamespaceId ns, uint64_t key_hash) {
 
 void LookedUpKeys::add(NamespaceId ns, std::span<const uint64_t> key_hashes) {
   constexpr size_t kAhead = 16;  // keys whose cache misses overlap
+  if (sets_.size() == 0) sets_.reserve(static_cast<uint32_t>(set_count_));
   sets_.grow_to(static_cast<uint32_t>(set_count_));
   for (size_t i = 0; i < key_hashes.size() + kAhead; ++i) {
     if (i < key_hashes.size()) prefetch_line(&sets_[place_of(ns, key_hashes[i], set_count_).set]);

@@ -40,20 +40,25 @@ ObjectAccess lookup_access(const std::optional<ObjectInfo>& found, size_t positi
   return access;
 }
 
-/// Looks up every key, packs the results into `infos` (may be null), and returns which keys are
-/// present. Sets `there` except for `usable`. `held` (may be null) gets an entry for each key, as
-/// PromptAdvisor::advise() takes it.
+/// What probe() also returns. Each may be null.
+struct Probed {
+  std::string* infos = nullptr;           // packed
+  std::vector<uint64_t>* held = nullptr;  // for each key, as PromptAdvisor::advise() takes it
+  std::vector<Pin>* pins = nullptr;
+};
+
+/// Looks up every key, and returns which keys are present. Sets `there` except for `usable`.
 std::vector<bool> probe(NodeContext* context, const AskedNamespace& ns,
-                        std::span<const ChunkKey> keys, std::string* infos, FoundBlocks* there,
-                        std::vector<uint64_t>* held = nullptr) {
+                        std::span<const ChunkKey> keys, FoundBlocks* there, const Probed& out) {
+  const auto [infos, held, pins] = out;
   if (held != nullptr) held->resize(keys.size());
   std::vector<bool> present(keys.size());
   uint64_t found_count = 0;
   if (infos != nullptr) infos->reserve(keys.size() * kWireInfoBytes);
-  context->store->will_find(ns.id, keys);
+  const auto objects = context->store->find_all(ns.id, keys, pins);
   AccessLog& accesses = context->prompts->accesses();
   for (size_t i = 0; i < keys.size(); ++i) {
-    const std::optional<ObjectInfo> found = context->store->find(ns.id, keys[i]);
+    const std::optional<ObjectInfo>& found = objects[i];
     if (accesses.recording()) accesses.add(ns, keys[i], lookup_access(found, i));
     present[i] = found.has_value();
     found_count += present[i] ? 1 : 0;
@@ -86,7 +91,6 @@ uint64_t lease_of(NodeContext* context, Session* session, std::vector<Pin> pins,
 void pin_present(NodeContext* context, NamespaceId ns, std::span<const ChunkKey> keys,
                  const std::vector<bool>& present, std::vector<Pin>* pins) {
   if (pins->empty()) pins->reserve(present.size());
-  context->store->will_pin(ns, keys.first(present.size()));
   for (size_t i = 0; i < present.size(); ++i) {
     if (!present[i]) continue;
     StatusOr<Pin> pin = context->store->pin(ns, keys[i]);
@@ -125,8 +129,10 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
   }
   FoundBlocks found;
   std::vector<uint64_t> held;
-  const std::vector<bool> present = probe(context, ns->asked, keys, reply->mutable_infos(), &found,
-                                          request.prompt() ? &held : nullptr);
+  std::vector<Pin> pins;
+  const Probed out{reply->mutable_infos(), request.prompt() ? &held : nullptr,
+                   request.lease_ms() > 0 ? &pins : nullptr};
+  const std::vector<bool> present = probe(context, ns->asked, keys, &found, out);
   if (request.prompt()) {
     TERRACE_RETURN_IF_ERROR(
         context->advisor->advise(ns->id, keys, held, request, reply->mutable_prompt()));
@@ -147,9 +153,6 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
     }
     session->account().looked_up(ns->asked, keys, present);
   }
-  if (request.lease_ms() == 0) return ok_status();
-  std::vector<Pin> pins;
-  pin_present(context, ns->id, keys, present, &pins);
   reply->set_lease(lease_of(context, session, std::move(pins), request.lease_ms()));
   return ok_status();
 }
@@ -172,7 +175,7 @@ Status fill(NodeContext* context, Session* session, const proto::MatchRequest& r
     std::string* infos = keys.empty() ? reply->mutable_infos() : nullptr;
     found.emplace_back();
     groups.push_back(
-        {probe(context, ns->asked, group_keys, infos, &found.back()), group.trailing()});
+        {probe(context, ns->asked, group_keys, &found.back(), {.infos = infos}), group.trailing()});
     // Only the first missing key counts as a miss, because later keys are useless without it.
     const size_t end = leading(groups.back().present);
     if (end != group_keys.size() && !request.uncounted()) {

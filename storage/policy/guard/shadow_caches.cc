@@ -55,6 +55,11 @@ void ShadowCaches::stored(uint64_t name, uint64_t bytes) {
   if (lru_.follows(name)) learned_->stored(name, bytes, bytes_ / lru_.one_in());
 }
 
+void ShadowCaches::set_bytes(uint64_t name, uint64_t bytes) {
+  lru_.set_bytes(name, bytes);
+  if (learned_ != nullptr) learned_->set_bytes(name, bytes);
+}
+
 void ShadowCaches::removed(uint64_t name) {
   lru_.removed(name);
   if (learned_ != nullptr) learned_->removed(name);

@@ -34,6 +34,8 @@ class ShadowCaches {
                    bool own_gap = false);
   /// A client has put this object, whether the real cache took it or not.
   void stored(uint64_t name, uint64_t bytes);
+  /// The object stands for so many bytes from now on, in the caches that have it.
+  void set_bytes(uint64_t name, uint64_t bytes);
   /// Whether the real cache has the object now. Call it after stored().
   void set_held(uint64_t name, bool held) { lru_.set_held(name, held); }
   /// Whether the object is in the sample. One that is not never will be.
@@ -42,11 +44,10 @@ class ShadowCaches {
   void removed(uint64_t name);
   /// Blocks for each one in the sample.
   uint64_t one_in() const { return lru_.one_in(); }
-
- private:
-  /// Lets the cache misses of all these objects overlap.
+  /// A hint that calls for these objects follow. Their cache misses then overlap.
   void will_use(std::span<const uint64_t> names) const;
 
+ private:
   ShadowLru lru_;
   std::unique_ptr<ShadowLearned> learned_;
   std::vector<uint64_t> names_;    // of the current request, in the sample

@@ -1,10 +1,15 @@
 // Passes requests and the changes of the real cache to the shadow caches in the order in which they
 // happened. A node learns from a request some time after it has answered. By then the request's own
 // blocks may be stored, and a shadow cache that had them would count hits that no cache could have.
+//
+// A request merges the shards of each run into the first one, which then has the bytes of all. So
+// its cost does not grow with the ranks. A new put of that shard undoes this.
 // No I/O; times are seconds of one clock that never goes back. Thread-confined.
 #pragma once
 #include <cstdint>
 #include <deque>
+#include <functional>
+#include <vector>
 
 #include "storage/policy/guard/shadow_caches.h"
 
@@ -33,9 +38,12 @@ class ShadowFeed {
   void removed(uint64_t name, double time_s) { add({time_s, name, 0, Change::Kind::removed}); }
   /// Passes the changes up to this time to the shadow caches. No earlier request may follow.
   void pass_until(double time_s);
+  /// Returns the stored bytes of the request's object with this index; 0: it is not stored.
+  using BytesOf = std::function<uint64_t(size_t index)>;
   /// As ShadowCaches::used(), at the time of the request. Counts nothing for its further parts, or
-  /// if more than kWaitingMax changes came after it.
-  SampledHits requested(const PromptUse& prompt, size_t found, bool own_gap = false);
+  /// if more than kWaitingMax changes came after it. Without `bytes_of`, it merges no shards.
+  SampledHits requested(const PromptUse& prompt, size_t found, bool own_gap = false,
+                        const BytesOf& bytes_of = nullptr);
 
  private:
   struct Change {
@@ -45,11 +53,19 @@ class ShadowFeed {
     uint64_t bytes = 0;
     Kind kind = Kind::stored;
   };
+  struct Run {
+    uint64_t name = 0;   // of its first shard
+    uint64_t bytes = 0;  // of the shards so far; 0: it is not stored, or not in the sample
+  };
   void add(const Change& change);
   void pass_oldest();
+  void weigh(const PromptUse& prompt, const BytesOf& bytes_of);
+  void merge_shards(const PromptUse& part, const BytesOf& bytes_of);
+  void weigh_runs();
 
   ShadowCaches shadows_;
   std::deque<Change> waiting_;
-  double passed_s_ = 0;  // time of the last change that the shadow caches know
+  std::vector<Run> runs_;  // of the current request
+  double passed_s_ = 0;    // time of the last change that the shadow caches know
 };
 }  // namespace terrace

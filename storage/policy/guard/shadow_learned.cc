@@ -1,6 +1,7 @@
 #include "storage/policy/guard/shadow_learned.h"
 
 #include <algorithm>
+#include <utility>
 
 namespace terrace {
 namespace {
@@ -67,6 +68,11 @@ uint32_t ShadowLearned::next_victim(Nanos time) {
     for (const auto& [value, id] : victims_) items_[id].victim = true;
   }
   return victims_.back().second;
+}
+
+void ShadowLearned::set_bytes(uint64_t name, uint64_t bytes) {
+  const uint32_t id = ids_.find(name);
+  if (id != NameTable::kNoItem) bytes_ += bytes - std::exchange(items_[id].bytes, bytes);
 }
 
 void ShadowLearned::removed(uint64_t name) {

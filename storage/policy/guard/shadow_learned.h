@@ -22,6 +22,8 @@ class ShadowLearned {
   uint32_t used(std::span<const uint64_t> names);
   /// The object was stored. Ignored if no recent request asked for it. `limit`: size of the cache.
   void stored(uint64_t name, uint64_t bytes, uint64_t limit);
+  /// As in ShadowLru. The next stored() makes the room.
+  void set_bytes(uint64_t name, uint64_t bytes);
   void removed(uint64_t name);
   /// Removes the objects that are not in the sample any more.
   void follow(const std::function<bool(uint64_t name)>& in_sample);

@@ -1,5 +1,7 @@
 #include "storage/policy/guard/shadow_lru.h"
 
+#include <utility>
+
 namespace terrace {
 namespace {
 // Uniform names never get here. Others, which a client may invent, must not halve it for ever.
@@ -42,6 +44,14 @@ void ShadowLru::stored(uint64_t name, uint64_t bytes) {
   items_[item].held = false;
   by_name_.add(name, item);
   link(item, kNear);
+  keep_size();
+}
+
+void ShadowLru::set_bytes(uint64_t name, uint64_t bytes) {
+  const uint32_t item = find(name);
+  if (item == 0) return;
+  Item& it = items_[item];
+  used_[it.segment] += bytes - std::exchange(it.bytes, bytes);
   keep_size();
 }
 

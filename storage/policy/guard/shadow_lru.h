@@ -36,6 +36,8 @@ class ShadowLru {
   /// The object was stored, or the real cache has it when a request uses it. Does nothing if this
   /// cache has it.
   void stored(uint64_t name, uint64_t bytes);
+  /// The object stands for so many bytes from now on. Does nothing if this cache lacks it.
+  void set_bytes(uint64_t name, uint64_t bytes);
   /// Notes whether the real cache has the object, as long as this one has it. At first: no.
   void set_held(uint64_t name, bool held);
   bool held(uint64_t name) { return items_[find(name)].held; }

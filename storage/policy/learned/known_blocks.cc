@@ -19,6 +19,7 @@ bool is_spare(const KnownBlock& block, double time_s) {
 
 KnownBlocks::KnownBlocks(size_t blocks)
     : sets_(static_cast<uint32_t>(std::bit_ceil(std::max<size_t>(blocks, kWays)) / kWays)) {
+  blocks_.reserve(sets_.count() * kWays);
   blocks_.grow_to(sets_.count() * kWays);
 }
 

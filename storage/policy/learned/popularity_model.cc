@@ -8,6 +8,8 @@
 
 #include "storage/policy/learned/gap_table.h"
 
+#include "base/system/prefetch.h"
+
 namespace terrace {
 namespace {
 static_assert(GapTable::kClasses <= PopularityModel::kFirstClass);
@@ -92,6 +94,10 @@ double PopularityModel::best_echo(double age_s) const {
 PopularityModel::Wait& PopularityModel::slot_of(uint64_t name) {
   waits_.resize(kWaits);
   return waits_[Prng(name).below(kWaits)];
+}
+
+void PopularityModel::will_end_wait(uint64_t name) {
+  prefetch_line(&slot_of(name));
 }
 
 /// A wait yields its slot to its n-th rival with the chance 1 / (n + 1). So the sample has waits of

@@ -35,6 +35,8 @@ class PopularityModel {
   void begin_wait(uint64_t name, Outlook outlook, double time_s);
   /// A request has used the block. Does nothing if its wait is not in the sample.
   void end_wait(uint64_t name, double time_s);
+  /// A hint that end_wait() follows.
+  void will_end_wait(uint64_t name);
   /// Learns from some waits that go on. Call it for each request, with its number of blocks.
   void pass_time(size_t blocks, double time_s);
   uint64_t memory_bytes() const { return waits_.size() * sizeof(Wait); }

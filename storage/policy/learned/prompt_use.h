@@ -48,6 +48,18 @@ struct PromptUse {
   uint64_t first_token = 0;  // of names[0], in a tail or among the checkpoints
   /// The index id of each name, or kNoEntry. Empty: as far as the learner remembers them.
   std::span<const uint32_t> objects{};
+
+  /// Whether its objects are further shards of the first part's runs.
+  bool has_further_shards() const { return !places.empty() && kind == PartKind::runs && !cold; }
+  /// The same part without its first objects. It has `places` and `objects`, and runs.
+  PromptUse without_first(size_t count) const {
+    PromptUse rest = *this;
+    if (count > 0) rest.before = names[count - 1];
+    rest.names = names.subspan(count);
+    rest.places = places.subspan(count);
+    rest.objects = objects.subspan(count);
+    return rest;
+  }
 };
 
 /// Returns the time of the newest request after `since` that names the object, of the requests that

@@ -93,12 +93,17 @@ size_t ReuseLearner::learn_returns(std::span<const uint64_t> names) {
   size_t matched = 0;
   uint32_t run = 0;
   uint32_t blocks = 0;  // that return from this run
+  const auto is_document = [](const KnownBlock* block) {
+    return block != nullptr && PopularityModel::rates(block->outlook);
+  };
   for (const uint64_t name : names) {
     KnownBlock* const block = known_.find(name);
     if (block != nullptr && block->uses > 0 && matched == found_.size()) ++matched;
     found_.push_back(block);
-    if (block != nullptr && PopularityModel::rates(block->outlook))
-      popularity_.end_wait(name, now_s_);
+    if (is_document(block)) popularity_.will_end_wait(name);
+  }
+  for (const KnownBlock* const block : found_) {
+    if (is_document(block)) popularity_.end_wait(block->name, now_s_);
     const uint32_t its_run = block == nullptr ? 0 : block->run;
     if (its_run != run) {
       if (blocks > 0) returned(run, blocks);
@@ -256,6 +261,19 @@ ReuseLearner::Facts ReuseLearner::facts_of(const KnownBlock* block, double time_
           block->moved == 1,
           block->uses,
           block->ended == 1};
+}
+
+ReuseLearner::Facts ReuseLearner::facts_at(size_t place) const {
+  if (place >= outlooks_.size()) return {};
+  const auto depth = static_cast<uint16_t>(std::min<size_t>(place, KnownBlock::kDepthMax));
+  return {.outlook = outlooks_[place], .depth = depth};
+}
+
+void ReuseLearner::share_outlook(uint64_t name, Outlook outlook) {
+  KnownBlock& block = record_of(name, now_s_);
+  if (block.uses > 0) return;
+  block.outlook = outlook;
+  block.set_time(std::max(block.time_s(), now_s_));
 }
 
 Outlook ReuseLearner::outlook(uint64_t name, double time_s) {

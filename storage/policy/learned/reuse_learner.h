@@ -56,6 +56,10 @@ class ReuseLearner {
     bool ended = false;                       // as in KnownBlock
   };
   Facts facts(uint64_t name, double time_s) { return facts_of(known_.find(name), time_s); }
+  /// What the last request says of its further objects that end in this block of its first part.
+  Facts facts_at(size_t place) const;
+  /// The block is a further shard of a run with this outlook, whose requests did not name it.
+  void share_outlook(uint64_t name, Outlook outlook);
   /// The store has the block as `object`. Its request may come later.
   Facts stored(uint64_t name, uint32_t object, double time_s);
   /// An earlier run knew this block, which was last used at `time_s` by the clock of PromptUse.
