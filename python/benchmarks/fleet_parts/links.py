@@ -14,7 +14,11 @@ _ROUNDING_BYTES = 100
 class Transfer:
     """Moves bytes over several links at once, and calls `on_end` when all have arrived."""
 
-    def __init__(self, sizes: Mapping[Link, float], on_end: Callback) -> None:
+    def __init__(
+        self, sizes: Mapping[Link, float], on_end: Callback, *, is_requested: bool = False
+    ) -> None:
+        """`is_requested`: its reads are in flight already, so no link's latency delays it."""
+        self.is_requested = is_requested
         self._links = list(sizes)
         self._on_end = on_end
         for link, size in sizes.items():
@@ -86,17 +90,15 @@ class Link:
 
 
 class LinkWithLatency(Link):
-    """A transfer begins to move its bytes only after some time. One that begins with the end of
-    another does not wait, because a node keeps several reads of a load in flight."""
+    """A transfer begins to move its bytes only after some time."""
 
     def __init__(self, events: Events, rate: float, seconds: float) -> None:
         super().__init__(events, rate)
         self._seconds = seconds
         self._waiting: dict[Transfer, float] = {}  # with their bytes
-        self._is_ending = False
 
     def add(self, transfer: Transfer | None, size: float) -> None:
-        if transfer is None or not size or self._is_ending:
+        if transfer is None or not size or transfer.is_requested:
             super().add(transfer, size)
             return
         self._waiting[transfer] = size
@@ -104,11 +106,6 @@ class LinkWithLatency(Link):
 
     def remove(self, transfer: Transfer) -> float:
         return self._waiting.pop(transfer, 0) + super().remove(transfer)
-
-    def _end(self, plan: int) -> None:
-        self._is_ending = True
-        super()._end(plan)
-        self._is_ending = False
 
     def _begin(self, transfer: Transfer) -> None:
         if transfer in self._waiting:

@@ -95,4 +95,4 @@ class SglangOverTerrace(SglangCache):
         self._cluster.freeze(host)
 
     def retire_first_cluster(self) -> None:
-        self._hardware.events.start(self._cluster.retire_first_cluster())
+        self._cluster.retire_first_cluster()

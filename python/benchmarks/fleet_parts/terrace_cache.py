@@ -226,4 +226,4 @@ class TerraceCache(Cache):
         self._cluster.freeze(host)
 
     def retire_first_cluster(self) -> None:
-        self._hardware.events.start(self._cluster.retire_first_cluster())
+        self._cluster.retire_first_cluster()

@@ -162,7 +162,10 @@ class Cluster(contextlib.ExitStack):
         self._frozen.add(host)
         self.nodes[host].freeze()
 
-    def retire_first_cluster(self) -> Process:
+    def retire_first_cluster(self) -> None:
+        self._hardware.events.start(self._drain_and_stop())
+
+    def _drain_and_stop(self) -> Process:
         """As the manual removes nodes. Without a bucket, the last one cannot be drained."""
         hosts = range(self._hardware.cluster_size)
         yield self._hardware.events.now + _STOP_SECONDS

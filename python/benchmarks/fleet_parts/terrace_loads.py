@@ -173,7 +173,7 @@ class SimulatedLoads:
         elif load.result is None:
             self._events.at(load.late_at, functools.partial(self._watch_deadline, load))
 
-    def _move_part(self, load: _Load) -> None:
+    def _move_part(self, load: _Load, *, is_requested: bool = False) -> None:
         if not load.left:
             self._end(load, terrace.Status.OK)
             return
@@ -185,7 +185,7 @@ class SimulatedLoads:
         size = min(load.left[tier], self._hardware.host.gpus * _PART_BYTES_PER_GPU)
         before = self._delivered[load.source]
         arrive = functools.partial(self._take_part, load, size, self._events.now, before)
-        load.part = Transfer(dict.fromkeys(links, size), arrive)
+        load.part = Transfer(dict.fromkeys(links, size), arrive, is_requested=is_requested)
 
     def _take_part(self, load: _Load, size: int, began: float, delivered_before: int) -> None:
         now = self._events.now
@@ -198,7 +198,8 @@ class SimulatedLoads:
         load.left[tier] -= size
         if not load.left[tier]:
             del load.left[tier]
-        self._move_part(load)
+        # A node keeps several reads in flight, so only a tier's first part waits for the latency.
+        self._move_part(load, is_requested=tier in load.left)
 
     def _end(self, load: _Load, status: terrace.Status) -> None:
         if load.result is not None:
