@@ -55,18 +55,20 @@ class Saboteur:
 
     def spread(self):
         """Puts every second object of the last load on each node, as after a change of the nodes.
-        The failing node has the last one, so it gets the new blocks too. Takes one of its objects
-        as the victim."""
+        The failing node has the last one, so it gets the new blocks too. It also has the last run
+        with all single blocks behind it, because a lookup takes that node's answer as final. Takes
+        one of its objects as the victim."""
         self._victim = None
         for namespace, objects in self._last_objects():
-            number, coded = len(objects), namespace.planes is not None
+            number = sum(is_run for is_run, _, _ in objects) or len(objects)
+            coded = namespace.planes is not None
             for runs, some in itertools.groupby(objects, lambda each: each[0]):
                 with (
                     alone(self._node, namespace, runs) as failing,
                     alone(self._healthy, namespace, runs) as other,
                 ):
                     for _, key, names in some:
-                        number -= 1
+                        number = max(0, number - 1)
                         ends = (failing, other) if number % 2 else (other, failing)
                         move(key, names, *ends, coded)
                         if self._victim is None and number % 2 == 0:
