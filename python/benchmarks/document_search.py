@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import collections
 import contextlib
+import itertools
 import json
 import pathlib
 import random
@@ -42,6 +43,7 @@ INDEX_SIZES = (10_000, 100_000)
 INDEXED_TOKENS = 64  # of a document that only fills the index
 INDEXED_AT_ONCE = 200
 RESAMPLES = 2000
+FULL = "full prefill"
 SMALL_TALK = (
     {"role": "user", "content": "Hello! I have some questions about a few people and companies."},
     {"role": "assistant", "content": "Of course. Send me the documents, and ask your questions."},
@@ -210,6 +212,13 @@ def quality_interval(worlds: Sequence[tuple[int, int]]) -> tuple[float, float]:
     return cuts[0], cuts[-1]
 
 
+def ways_of(options: argparse.Namespace) -> dict[str, dict[str, Any]]:
+    """The parameters of the requests with reuse."""
+    anew = {"repair_anew": True}
+    ways = {"each question has its own repair": anew, "three questions share one repair": {}}
+    return ways | {f"own repair of {n} %": anew | {"amount": n} for n in options.amounts}
+
+
 class Quiz:
     """Its prompts are plain text, as an application without Terrace's helper sends them."""
 
@@ -219,7 +228,7 @@ class Quiz:
 
         self._engine = engine
         self._tokenizer = AutoTokenizer.from_pretrained(options.model)
-        self._amount = {} if options.amount is None else {"amount": options.amount}
+        self._ways = ways_of(options)
         self._passages = [filler(i, 100) for i in range(500)]
         if options.passages:
             cases = json.loads(options.passages.read_text())
@@ -241,8 +250,7 @@ class Quiz:
         stored = ask(self._engine, self._encode(request["messages"]), params, only=[])
         assert not stored.reuse["error"], stored.reuse
         for shape, history in (("manual", ()), ("chat", SMALL_TALK)):
-            ways = {"reuse": {"repair_anew": True, **self._amount}, "full": WITHOUT_REUSE}
-            for way, params in ways.items():
+            for way, params in (self._ways | {FULL: WITHOUT_REUSE}).items():
                 forget(self._engine)
                 for question in (each for each in made.questions if not each.two_hop):
                     asked = {
@@ -289,14 +297,14 @@ def quality(targets: Targets, options: argparse.Namespace) -> None:
         for seed in seeds:
             for answer in quiz.answers(seed):
                 print(json.dumps(answer), file=sys.stderr, flush=True)
-                assert answer["way"] == "full" or answer["reuse"]["documents_found"] >= 6, answer
+                assert answer["way"] == FULL or answer["reuse"]["documents_found"] >= 6, answer
                 right[answer["shape"], answer["way"], seed] += answer["right"]
                 questions[answer["shape"], answer["way"]] += 1
-    for shape in ("manual", "chat"):
-        worlds = [(right[shape, "reuse", seed], right[shape, "full", seed]) for seed in seeds]
+    for shape, way in itertools.product(("manual", "chat"), ways_of(options)):
+        worlds = [(right[shape, way, seed], right[shape, FULL, seed]) for seed in seeds]
         reused, full = map(sum, zip(*worlds, strict=True))
         low, high = quality_interval(worlds)
-        what = f"{shape}: {reused} against {full} right of {questions[shape, 'full']}"
+        what = f"{shape}, {way}: {reused} against {full} right of {questions[shape, FULL]}"
         targets.check(f"{what} ({low:.2f} to {high:.2f})", reused / full, least=QUALITY_MIN)
 
 
@@ -309,7 +317,7 @@ def main() -> int:
     parser.add_argument("--model", default=MODEL)
     parser.add_argument("--dtype", default="bfloat16", choices=("bfloat16", "float32"))
     parser.add_argument(
-        "--amount", type=int, help="of the repair, in percent; default: the engine's"
+        "--amounts", type=int, nargs="+", default=[], help="of further repairs, in percent"
     )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--worlds", type=int, default=67, help="each has three questions")

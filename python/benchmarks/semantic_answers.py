@@ -12,7 +12,7 @@ import random
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 import bench_report
 import semantic_data as data
@@ -40,17 +40,28 @@ def percent_noticed(same: Callable[[str, str], bool], pairs: Iterable[tuple[str,
     return 100 * (1 - missed.total() / tried.total())
 
 
+def compare_rewordings(
+    same: Callable[[str, str], bool], texts: Sequence[tuple[str, str, str]]
+) -> tuple[float, float, list[float]]:
+    """The shares of the rewordings and of the wrong facts that agree with their answers, and the
+    CPU seconds for each rewording."""
+    seconds = []
+    agreeing = 0
+    for answer, reworded, _ in texts:
+        began = time.process_time()
+        agreeing += same(answer, reworded)
+        seconds.append(time.process_time() - began)
+    passed = statistics.fmean(same(answer, wrong) for answer, _, wrong in texts)
+    return agreeing / len(texts), passed, seconds
+
+
 def measure_default(report: bench_report.Report, public: list[str]) -> None:
     for words in (20, 65, 200):
-        texts, seconds, agreeing = data.rewordings(words), [], 0
-        for answer, reworded, _ in texts:
-            began = time.process_time()
-            agreeing += same_statements(answer, reworded)
-            seconds.append(time.process_time() - began)
+        texts = data.rewordings(words)
+        agreeing, passed, seconds = compare_rewordings(same_statements, texts)
         of = f"default, {words} words, {len(texts)} rewordings"
-        report.figures[f"{of}: share that agrees"] = agreeing / len(texts)
+        report.figures[f"{of}: share that agrees"] = agreeing
         report.figures[f"{of}: most CPU seconds"] = max(seconds)
-        passed = statistics.fmean(same_statements(answer, wrong) for answer, _, wrong in texts)
         report.at_most(f"{of}: share that agrees with a wrong fact", passed, 0)
     copies = percent_noticed(same_statements, ((answer, answer) for answer in public))
     report.at_least(
@@ -63,18 +74,13 @@ def measure_same_meaning(report: bench_report.Report, public: list[str]) -> None
         raise bench_report.Unmeasurable("the inference model does not load")
     same_meaning("Well spotted. It opens at nine.", "It is open from nine.")  # loads the rest
     for words in (20, 65, 200):
-        texts, seconds, agreeing = data.rewordings(words), [], 0
-        for answer, reworded, _ in texts:
-            began = time.process_time()
-            agreeing += same_meaning(answer, reworded)
-            seconds.append(time.process_time() - began)
+        texts = data.rewordings(words)
+        agreeing, passed, seconds = compare_rewordings(same_meaning, texts)
         of = f"same_meaning, {words} words, {len(texts)} rewordings"
-        report.at_least(f"{of}: share that agrees", agreeing / len(texts), 0.7)
+        report.at_least(f"{of}: share that agrees", agreeing, 0.7)
         report.at_most(f"{of}: most CPU seconds", max(seconds), 1)
         report.figures[f"{of}: median CPU seconds"] = statistics.median(seconds)
-        report.figures[f"{of}: share that agrees with a wrong fact"] = statistics.fmean(
-            same_meaning(answer, wrong) for answer, _, wrong in texts
-        )
+        report.figures[f"{of}: share that agrees with a wrong fact"] = passed
     copies = percent_noticed(same_meaning, ((answer, answer) for answer in public))
     of = f"same_meaning, {len(public)} public answers"
     report.at_least(f"{of}: % of mutants that disagree", copies, 99)

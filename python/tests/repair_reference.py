@@ -2,9 +2,9 @@
 
     log_probabilities, repaired = next_token(model, tokens, ranges, "query")
 
-The model is a Llama or Qwen of transformers. A document's KV, with K before RoPE, is computed
-directly behind the lead: the tokens before the first document. One causal pass then computes the
-repaired tokens and all tokens outside of documents.
+The model is a Llama, Qwen or DeepSeek V2 of transformers. A document's KV, with K before RoPE, is
+computed directly behind the lead: the tokens before the first document. One causal pass then
+computes the repaired tokens and all tokens outside of documents. MLA keeps K and V for each head.
 
 CI has no time for a trained model. So `python python/tests/repair_reference.py` writes the results
 of MODEL to repair_reference.json, in about two minutes.
@@ -47,6 +47,45 @@ def next_token(model, tokens, ranges, method, block_tokens=32):
     return Context(model, tokens[:end], ranges).answer(tokens[end:], method, block_tokens)
 
 
+def _has_mla(model):
+    return hasattr(model.config, "kv_lora_rank")
+
+
+def _project(attention, x):
+    q, k, v = (
+        project(x).unflatten(1, (-1, attention.head_dim))
+        for project in (attention.q_proj, attention.k_proj, attention.v_proj)
+    )
+    if hasattr(attention, "q_norm"):
+        q, k = attention.q_norm(q), attention.k_norm(k)
+    return q, k, v
+
+
+def _rotate(vectors, angles, at):
+    cos, sin = (part[0, at, None] for part in angles)
+    first, second = vectors.chunk(2, -1)
+    return vectors * cos + torch.cat([-second, first], -1) * sin
+
+
+def _project_mla(attention, x):
+    heads = attention.num_heads
+    if attention.q_lora_rank is None:
+        q = attention.q_proj(x)
+    else:
+        q = attention.q_b_proj(attention.q_a_layernorm(attention.q_a_proj(x)))
+    compressed, key = attention.kv_a_proj_with_mqa(x).tensor_split([attention.kv_lora_rank], -1)
+    expanded = attention.kv_b_proj(attention.kv_a_layernorm(compressed)).unflatten(1, (heads, -1))
+    k, v = expanded.tensor_split([attention.qk_nope_head_dim], -1)
+    return q.unflatten(1, (heads, -1)), torch.cat([k, key[:, None].expand(-1, heads, -1)], -1), v
+
+
+def _rotate_mla(vectors, angles, at):
+    """The angles are complex numbers, for the last pairs of neighbouring channels."""
+    rest, last = vectors.tensor_split([-2 * angles.shape[-1]], -1)
+    pairs = torch.view_as_complex(last.unflatten(-1, (-1, 2)).contiguous())
+    return torch.cat([rest, torch.view_as_real(pairs * angles[0, at, None]).flatten(-2)], -1)
+
+
 def forward(model, tokens, kv, rows, observe=None):
     """Computes the tokens at the positions `rows`, and returns their last hidden states. Each layer
     writes their KV into `kv`, [layer, K or V, position, head, channel], before it attends.
@@ -55,26 +94,18 @@ def forward(model, tokens, kv, rows, observe=None):
     if not len(rows):
         return None
     x = model.model.embed_tokens(torch.tensor(tokens)[rows])
-    cos, sin = (part[0, :, None] for part in model.model.rotary_emb(x, positions[None]))
-
-    def rotate(vectors, at):
-        first, second = vectors.chunk(2, -1)
-        return vectors * cos[at] + torch.cat([-second, first], -1) * sin[at]
-
+    angles = model.model.rotary_emb(x, positions[None])
+    project, rotate = (_project_mla, _rotate_mla) if _has_mla(model) else (_project, _rotate)
     for number, layer in enumerate(model.model.layers):
         attention, normed = layer.self_attn, layer.input_layernorm(x)
-        q, k, v = (
-            project(normed).unflatten(1, (-1, attention.head_dim))
-            for project in (attention.q_proj, attention.k_proj, attention.v_proj)
-        )
-        if hasattr(attention, "q_norm"):
-            q, k = attention.q_norm(q), attention.k_norm(k)
-        kv[number, 0, rows], kv[number, 1, rows] = k, v
+        q, k, v = project(attention, normed)
+        all_v = kv[number, 1, ..., : v.shape[-1]]
+        kv[number, 0, rows], all_v[rows] = k, v
         keys, values = (
             part.repeat_interleave(q.shape[1] // k.shape[1], 1)
-            for part in (rotate(kv[number, 0], positions), kv[number, 1])
+            for part in (rotate(kv[number, 0], angles, positions), all_v)
         )
-        logits = torch.einsum("rhc,phc->hrp", rotate(q, rows), keys) * attention.scaling
+        logits = torch.einsum("rhc,phc->hrp", rotate(q, angles, rows), keys) * attention.scaling
         logits.masked_fill_(positions > rows[:, None], -math.inf)
         if observe:
             observe(number, logits)
@@ -93,7 +124,7 @@ def best(scores, candidates, count):
 class Context:
     """A prompt up to the end of its last document. It keeps all that no question changes."""
 
-    def __init__(self, model, tokens, ranges, query_percent=25):
+    def __init__(self, model, tokens, ranges, query_percent=28):
         self.query_percent = query_percent
         assert model.dtype == torch.float32
         self.model, self.tokens = model, list(tokens)
@@ -119,8 +150,9 @@ class Context:
 
     def _empty(self, tokens):
         layers = self.model.model.layers
-        heads, size = self.model.config.num_key_value_heads, layers[0].self_attn.head_dim
-        return torch.zeros(len(layers), 2, tokens, heads, size)
+        first = layers[0].self_attn
+        size = first.qk_head_dim if _has_mla(self.model) else first.head_dim
+        return torch.zeros(len(layers), 2, tokens, self.model.config.num_key_value_heads, size)
 
     def _append(self, before, kv, tokens, observe=None):
         """Computes `tokens` behind the tokens `before`, whose KV is `kv`. Returns the KV and the

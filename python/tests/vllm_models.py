@@ -25,15 +25,15 @@ def write_state_model(folder, kv_heads=2):
     return str(folder)
 
 
-def write_mla_model(folder):
+def write_mla_model(folder, **more):
     """DeepSeek V2 without experts. vLLM's kernels know only this size of the latent."""
     import torch
     from transformers import DeepseekV2Config, DeepseekV2ForCausalLM
 
     torch.manual_seed(1)
     config = DeepseekV2Config(
-        **SIZES | {"initializer_range": 0.08}, num_hidden_layers=2, num_key_value_heads=4,
-        kv_lora_rank=512, q_lora_rank=None, qk_rope_head_dim=64, qk_nope_head_dim=128,
+        **SIZES | {"initializer_range": 0.08, "q_lora_rank": None} | more, num_hidden_layers=2,
+        num_key_value_heads=4, kv_lora_rank=512, qk_rope_head_dim=64, qk_nope_head_dim=128,
         v_head_dim=128, first_k_dense_replace=2, n_routed_experts=2, num_experts_per_tok=1,
     )  # fmt: skip
     DeepseekV2ForCausalLM(config).save_pretrained(folder)

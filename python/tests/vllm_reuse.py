@@ -69,9 +69,9 @@ def joined(lead, documents, question, gap=(7,)):
     return tokens + list(question), ranges
 
 
-def ingest(engine, lead, documents, durability="memory", salt=None):
+def ingest(engine, lead, documents, durability="memory", salt=None, **more):
     tokens, ranges = joined(lead, documents, [])
-    params = {"documents": ranges, "ingest": durability}
+    params = {"documents": ranges, "ingest": durability, **more}
     reuse = ask(engine, tokens, params, keep_cache=True, salt=salt, only=[]).reuse
     assert reuse["error"] == "", reuse
     return reuse

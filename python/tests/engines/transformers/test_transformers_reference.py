@@ -46,7 +46,7 @@ def test_the_repaired_positions(model):
     assert repaired["none"] == repaired["kvlink"] == []
     assert repaired["epic"] == [*range(27, 43), *range(64, 80), *range(85, 101)]
     assert repaired["mepic"] == [*range(27, 32), *range(64, 84), *range(85, 96)]
-    for method, count in (("query", 28), ("cacheblend", 17)):
+    for method, count in (("query", 31), ("cacheblend", 17)):
         assert len(repaired[method]) == count
         assert min(repaired[method]) >= 27
     assert 16 <= len(repaired["cacheclip"]) <= 24

@@ -14,7 +14,7 @@ from conftest import ROOT
 from transformers import AutoModelForCausalLM
 from vllm_checks import engine_on, forked, worker_side
 from vllm_engine import write_model
-from vllm_models import SIZES, write_adapter
+from vllm_models import SIZES, write_adapter, write_mla_model
 from vllm_reuse import ask, ingest, joined, random_tokens, sampling
 
 ROUNDING = 1e-3
@@ -24,6 +24,11 @@ ALL = sum(map(len, DOCUMENTS))
 TOKENS, RANGES = joined(LEAD, DOCUMENTS[::-1], random_tokens("question", 12), gap=(255,))
 REUSE = {"document_reuse": True}
 FP8 = {"dtype": "bfloat16", "kv_cache_dtype": "fp8"}
+YARN = {"rope_type": "yarn", "factor": 8.0, "mscale": 1.0, "mscale_all_dim": 1.0, "rope_theta": 1e4}
+LIKE_DEEPSEEK_V3 = {
+    "q_lora_rank": 64,
+    "rope_parameters": YARN | {"original_max_position_embeddings": 512},
+}
 # It runs with the released package, and this folder's helpers.
 RELEASED = """
 import json, sys
@@ -60,6 +65,37 @@ def test_chunks_arrive_in_blocks_of_any_form(own_node, tmp_path, block_tokens, k
         reply = ask(engine, TOKENS)
     assert reply.reuse["tokens_loaded"] == ALL
     assert reply.differs_from(reference(folder, "query")) < ROUNDING
+
+
+def count_workspaces(worker):
+    builders = [builder for _, builder in worker_side()._extra_passes._parts.side._builders]
+    builders += worker.model_runner.attn_groups[0][0].metadata_builders
+    return len({each.chunked_prefill_workspace.data_ptr() for each in builders})
+
+
+@pytest.mark.parametrize(
+    ("config", "ranks"), [({}, 1), (LIKE_DEEPSEEK_V3, 2)], ids=["plain", "yarn on two ranks"]
+)
+@forked
+def test_a_model_with_mla_reuses_documents(own_node, tmp_path, config, ranks):
+    folder = write_mla_model(tmp_path, **config)
+    model = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
+    with torch.no_grad():
+        full = model(torch.tensor([TOKENS])).logits[0, -1].log_softmax(-1)
+    assert (reference(folder, "full") - full).abs().max() < ROUNDING
+    arguments = {"block_size": 16, "max_logprobs": -1, "attention_backend": "CPU_MLA"}
+    with engine_on(own_node, folder, REUSE, tensor_parallel_size=ranks, **arguments) as engine:
+        ingest(engine, LEAD, DOCUMENTS)
+        assert engine.llm.collective_rpc(count_workspaces) == [1] * ranks
+        for method in ("none", "epic", "query"):
+            reply = ask(engine, TOKENS, {"repair": method})
+            assert reply.reuse["tokens_loaded"] == ALL, reply.reuse
+            assert reply.differs_from(reference(folder, method)) < ROUNDING, method
+            assert reply.differs_from(full) > 10 * ROUNDING, method
+        repaired = ask(engine, TOKENS, {"repair": "cacheblend"})
+        assert repaired.reuse["tokens_repaired"] == round(0.15 * ALL)
+        assert ask(engine, TOKENS, {"amount": 100}).differs_from(full) < ROUNDING
+        assert ask(engine, TOKENS, {"documents": []}).differs_from(full) < ROUNDING
 
 
 def check_rounded(engine, folder, reply):

@@ -1,6 +1,8 @@
 """An engine with document_reuse finds ingested documents in any prompt. The oracles are the same
 model in transformers, repair_reference.py, and the work of the same requests without reuse."""
 
+import subprocess
+
 import document_shapes as shapes
 import pytest
 import repair_reference
@@ -8,6 +10,7 @@ import terrace
 import torch
 from document_shapes import INGEST_LEAD, SYSTEM, Meter, corpus
 from support.waiting import until
+from terrace import programs
 from terrace.local_node import LocalNode
 from transformers import AutoModelForCausalLM
 from vllm_checks import before_next_load, engine_on, scheduler_of, settle
@@ -132,6 +135,44 @@ def test_a_burst_assembles_shared_documents_once(meter, documents, salt, shape):
     assert computed < plain
 
 
+LONG = random_tokens("a long text", 2600)
+FIRST, SECOND = shapes.question(0), shapes.question(1)
+BURSTS = {
+    "the second has no documents": lambda made: [LONG + made + FIRST, LONG + SECOND],
+    "its document does not pay": lambda made: [LONG + made + FIRST, LONG + made[-200:] + SECOND],
+    "the prefix is a tenth of it": lambda made: [LONG[:300] + made[:200] + FIRST, LONG + SECOND],
+    "it has a longer history": lambda made: [made + LONG[:1200] + FIRST, made + LONG],
+    "it has a long question": lambda made: [made + FIRST, made + LONG],
+}
+
+
+@pytest.mark.parametrize("is_reversed", [False, True])
+@pytest.mark.parametrize("burst", BURSTS)
+def test_a_burst_computes_a_shared_prefix_once(meter, documents, salt, burst, is_reversed):
+    prompts = BURSTS[burst]([token for each in documents[:4] for token in each])
+    prompts = prompts[::-1] if is_reversed else prompts
+    plain, _ = meter.send(prompts, WITHOUT_REUSE, f"plain {salt}")
+    computed, outputs = meter.send(prompts, None, salt)
+    assert is_reversed or reuse_of(outputs[0])["tokens_loaded"]
+    assert computed <= WORK_MAX * plain
+
+
+def test_a_few_approximate_blocks_leave_a_long_prompt_exact(meter, documents, salt):
+    first = shapes.manual(documents, 0)
+    meter.send([first], None, salt)
+    for rest, is_exact in (LONG[:100], False), (LONG, True):
+        tokens = first[:96] + rest[::-1]
+        reply = ask(meter.engine, tokens, NO_SAVES, keep_cache=True, salt=salt)
+        assert reply.reuse["exact"] == is_exact
+
+
+def test_labels_between_documents_are_computed_once(meter, documents, salt):
+    tokens, _ = joined(SYSTEM, documents[:4], FIRST, gap=random_tokens("label", 30))
+    meter.send([[*SYSTEM, 5]], None, salt)
+    computed, _ = meter.send([tokens], None, salt)
+    assert computed < 0.5 * (len(tokens) - len(SYSTEM))
+
+
 def test_an_exact_prefix_hit_comes_before_documents(meter, model, documents, salt):
     tokens = shapes.manual(documents, 0)
     meter.send([tokens], WITHOUT_REUSE, salt)
@@ -214,6 +255,22 @@ def test_another_salt_finds_nothing(engine, model, documents):
         assert reply.differs_from(exact_answer(model, tokens)) < ROUNDING
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_lasting_ingest_serves_beside_that_of_a_session(engine, model, store, salt, is_first):
+    """The session's documents have attended to its private lead, and end with its purge."""
+    documents = corpus(salt, 4)
+    ingests = [(SYSTEM, {}), (random_tokens("private", 200), {"terrace": {"session": salt}})]
+    for lead, params in ingests if is_first else ingests[::-1]:
+        ingest(engine, lead, documents, salt=salt, **params)
+    tokens, ranges = joined(SYSTEM, documents[::-1], FIRST, gap=(shapes.BLANK_LINE,))
+    expected, _ = repair_reference.next_token(model, tokens, ranges, "none")
+    params = {"repair": "none", "repair_anew": True}
+    assert ask(engine, tokens, params, salt=salt).differs_from(expected) < ROUNDING
+    purge = [programs.path_of("terrace"), "--node", store.endpoint, "purge", "--session", salt]
+    subprocess.run([*purge, "--yes"], check=True)
+    assert ask(engine, tokens, params, salt=salt).differs_from(expected) < ROUNDING
+
+
 def test_a_new_ingest_replaces_the_anchors_of_a_lost_document(engine, store, salt):
     documents = corpus(salt, 4)
     ingest(engine, INGEST_LEAD, documents, salt=salt)
@@ -225,7 +282,7 @@ def test_a_new_ingest_replaces_the_anchors_of_a_lost_document(engine, store, sal
         for document in documents:
             namespace.erase(namespace.keys(root.then(document))).wait().check()
     assert ask(engine, shapes.manual(documents, 0), salt=salt).reuse["documents_found"] == 0
-    ingest(engine, [5, 6], documents, salt=salt)
+    ingest(engine, [5, 6], documents, salt=salt, terrace={"ttl": 600})
     assert ask(engine, shapes.numbered(documents, 0), salt=salt).reuse["tokens_loaded"] == 4 * 198
 
 

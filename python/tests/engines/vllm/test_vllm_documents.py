@@ -184,7 +184,7 @@ def test_scattered_rows_over_exact_kv_are_exact(engine, oracle, documents):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(source, "work", as_if_moved)
         reply, tokens, ranges = reuse(engine, documents)
-    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (len(document), 24)
+    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (len(document), 27)
     assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING
 
 

@@ -76,7 +76,7 @@ def test_the_log_says_at_the_start_which_features_are_off_and_why(tmp_path, node
     assert line == (
         "Terrace features. On: the cache, loads, KV of LoRA adapters, runs of blocks, "
         "sharing between tensor-parallel sizes. "
-        "Off: computing beside loads, loading by layer: always_load is true. "
+        "Off: overlapped loading, loading by layer: always_load is true. "
         "Off: extra passes beside loads, layer inputs: side_pass is not set. "
         "Off: documents: the model has sliding windows, state layers or several KV "
         "cache groups. Off: hot and cold parts: kv_form is plain. "

@@ -13,8 +13,7 @@ from __future__ import annotations
 import dataclasses
 import struct
 from array import array
-from collections.abc import Generator, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
 
 import terrace
 from terrace import DocumentId, Operation, Status
@@ -23,9 +22,7 @@ from terrace.batching import split_keys
 from terrace.documents import anchors_of
 from terrace.engines.core.documents.host_buffers import registered
 from terrace.engines.core.documents.matches import Anchor, Match, matches_of
-
-_Value = TypeVar("_Value")
-Asks = Generator[list[Operation], None, _Value]
+from terrace.engines.core.search.prompt_probe import Asks
 
 _RECORD = struct.Struct("<32sII")  # the document's digest, its tokens, and the anchor's offset
 _TOKEN_BYTES = 4
@@ -75,10 +72,10 @@ class ContentIndex:
         durability: str,
         deadline: float,
     ) -> Asks[None]:
-        """After the document's chunks are stored. An anchor that another stored document has
-        already stays with that one."""
+        """After the document's chunks are stored. It takes over the anchors of other documents,
+        unless it has a session or a time to live: its end would hide those documents."""
         offsets, keys = self._anchors_to_store(DocumentId.root((), extra), tokens)
-        yield from self._erase_orphans(keys, name, deadline)
+        yield from self._free_anchors(keys, name, retention, deadline)
         values = [array("I", tokens).tobytes()]
         values += [_RECORD.pack(name.digest, name.tokens, offset) for offset in offsets]
         memory = bytearray(b"".join(values))
@@ -114,20 +111,27 @@ class ContentIndex:
                 earliest = position + _ANCHOR_DISTANCE
         return list(offsets.values()), b"".join(offsets)
 
-    def _erase_orphans(self, keys: bytes, own: DocumentId, deadline: float) -> Asks[None]:
-        """An anchor can outlive its document, and would then hide a new one with that passage."""
+    def _free_anchors(
+        self, keys: bytes, name: DocumentId, retention: terrace.Retention, deadline: float
+    ) -> Asks[None]:
         records = yield from self._records_of(keys, deadline)
-        others = list({document for document, _ in records.values()} - {own})
+        owners = {name}
+        if retention.session or retention.ttl:
+            others = list({document for document, _ in records.values()} - owners)
+            owners |= yield from self._still_stored(others, deadline)
+        numbers = [number for number, (document, _) in records.items() if document not in owners]
+        taken = _select(keys, numbers)
+        yield [self._records.erase(some, deadline=deadline) for some, _ in split_keys(taken)]
+
+    def _still_stored(self, others: list[DocumentId], deadline: float) -> Asks[set[DocumentId]]:
+        """An anchor can outlive its document, and would then hide a new one with that passage."""
         texts = b"".join(map(self._text_key, others))
         with_text = yield from _stored(self._records, texts, deadline)
         with_chunks: set[int] = set()
         for form in self._forms:
             firsts = b"".join(form.keys(other, self._shard)[:KEY_BYTES] for other in others)
             with_chunks.update((yield from _stored(form, firsts, deadline)))
-        alive = {own, *(others[number] for number in with_chunks.intersection(with_text))}
-        numbers = [number for number, (document, _) in records.items() if document not in alive]
-        orphans = _select(keys, numbers)
-        yield [self._records.erase(some, deadline=deadline) for some, _ in split_keys(orphans)]
+        return {others[number] for number in with_chunks.intersection(with_text)}
 
     def _records_of(self, keys: bytes, deadline: float) -> Asks[dict[int, tuple[DocumentId, int]]]:
         """The document and the offset of each stored anchor, by its number."""
@@ -193,7 +197,9 @@ def _codes_of(operations: Sequence[Operation]) -> array[int]:
     """Raises terrace.Error if one has failed and none has an object. Otherwise only the objects of
     one node may be missing."""
     results = [operation.wait() for operation in operations]
-    codes = sum((result.codes for result in results), array("i"))
+    codes = array("i")
+    for result in results:
+        codes += result.codes
     for result in results if Status.OK not in codes else ():
         if result.status is not Status.NOT_FOUND:
             result.check()

@@ -13,7 +13,7 @@ from terrace.engines.core.documents.search import Source
 from terrace.engines.core.documents.segments import plan_segments, round_up
 
 QUESTION_TOKENS_MAX = 256  # so many last tokens of the prompt choose the repair
-GAP_TOKENS_MAX = 64  # a longer text between documents is not computed a second time
+GAP_TOKENS_MAX = 16  # a longer text between documents is not computed a second time
 # Of the tokens behind the hit. A request that has not asked for reuse stays exact for a lower gain.
 _GAIN_SHARE_MIN = 1 / 8
 # Of the filled tokens: further slots for the padding of chunks. With more, loads follow each other.

@@ -14,7 +14,7 @@ class Method:
 
 
 METHODS = {
-    "query": Method(25, "percent", reads_question=True),
+    "query": Method(28, "percent", reads_question=True),
     "none": Method(0, ""),
     "epic": Method(16, "tokens"),
     "mpic": Method(32, "tokens"),

@@ -3,14 +3,16 @@ content. The generators yield the operations they wait for, and raise terrace.Er
 
 from __future__ import annotations
 
+import bisect
 import dataclasses
 from collections.abc import Sequence
 
 import terrace
 from terrace import DocumentId
-from terrace.engines.core.documents.content_index import Asks, ContentIndex
+from terrace.engines.core.documents.content_index import ContentIndex
 from terrace.engines.core.documents.plan import DocumentPlan
 from terrace.engines.core.documents.search import DocumentFinder, Source, name_documents
+from terrace.engines.core.search.prompt_probe import Asks
 
 
 class PromptSearch:
@@ -81,4 +83,6 @@ def _unknown_spans(plan: DocumentPlan, named: list[Source], prompt_tokens: int) 
 
 
 def _overlaps(source: Source, others: list[Source]) -> bool:
-    return any(other.begin < source.end and source.begin < other.end for other in others)
+    """`others` are ascending, and do not overlap each other."""
+    first = bisect.bisect_right(others, source.begin, key=lambda other: other.end)
+    return first < len(others) and others[first].begin < source.end

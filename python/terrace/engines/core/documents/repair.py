@@ -20,6 +20,7 @@ from terrace.engines.core.documents.search import Source
 
 Steps = Generator[None, None, None]
 Choice = Generator[None, None, torch.Tensor]
+Queries = Callable[[torch.Tensor], torch.Tensor]  # of these rows of a pass, after RoPE
 
 _CHECK_LAYER = 1  # of CacheBlend: the first whose V depends on earlier tokens
 _WINDOW_TOKENS = 8  # of CacheClip
@@ -31,7 +32,7 @@ class Seen(NamedTuple):
 
     layer: int
     positions: torch.Tensor  # in any order
-    q: torch.Tensor
+    queries: Queries
     k: torch.Tensor
     v: torch.Tensor
     plain_k: torch.Tensor  # before RoPE
@@ -45,7 +46,7 @@ class Model(Protocol):
     """What a method can do with the engine, whose cache holds the unrepaired documents."""
 
     def stored_k(self, layer: int, positions: torch.Tensor) -> torch.Tensor:
-        """Of tokens of documents, rotated to these positions."""
+        """Of tokens of documents, rotated to these positions. With MLA, their whole latents."""
 
     def stored_v(self, layer: int, positions: torch.Tensor) -> torch.Tensor: ...
 
@@ -102,7 +103,7 @@ def attention(
     Yields the positions of some queries, and their probabilities [queries, keys]."""
     by_head = keys.float().permute(1, 2, 0)
     for some in queries.split(_QUERIES_AT_ONCE) if len(queries) else ():
-        q = (seen.q[some].float() * seen.scale).unflatten(1, (len(by_head), -1))
+        q = (seen.queries(some).float() * seen.scale).unflatten(1, (len(by_head), -1))
         logits = (q.permute(1, 2, 0, 3).flatten(1, 2) @ by_head).unflatten(1, (-1, len(some)))
         positions = seen.positions[some]
         if int(positions.min()) < int(key_positions[-1]):

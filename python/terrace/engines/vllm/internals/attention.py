@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from terrace.engines.core.documents.repair import Queries
 from terrace.engines.core.features import Refusal
 
 _APPLY_ROPE = "apply_rotary_pos_emb"  # a function beside each model of transformers
@@ -59,6 +60,15 @@ class OwnAttention:
                 keep(k.clone())  # RoPE may work in place
 
         return contextlib.nullcontext() if self.rope is None else before_forward(self.rope, before)
+
+    def inputs(
+        self, arguments: Sequence[torch.Tensor], plain_k: torch.Tensor | None, head_size: int
+    ) -> tuple[Queries, torch.Tensor, torch.Tensor, torch.Tensor]:
+        """The queries, K, V and K before RoPE, as Seen has them. `arguments`: of the attention
+        layer. `plain_k`: from watching_k(), if that has seen it."""
+        given = (*arguments[:3], arguments[1] if plain_k is None else plain_k)
+        q, k, v, plain = (x.reshape(len(x), -1, head_size) for x in given)
+        return q.__getitem__, k, v, plain
 
     def rotated(self, k: torch.Tensor, positions: torch.Tensor) -> torch.Tensor:
         """`k`: [tokens, heads, head size]. Raises Refusal."""

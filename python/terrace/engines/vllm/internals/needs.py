@@ -15,7 +15,7 @@ from terrace.engines.core.releases import Release
 from terrace.engines.vllm.internals.identity import release
 
 LOADS = "loads"
-JUMPS = "computing beside loads"
+JUMPS = "overlapped loading"
 BESIDE = "extra passes beside loads"
 INPUTS = "layer inputs"
 DOCUMENTS = "documents"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -19,9 +20,15 @@ from terrace.engines.core.documents.repair import Seen, Watcher
 from terrace.engines.core.features import Refusal
 from terrace.engines.vllm.internals import groups
 from terrace.engines.vllm.internals.attention import attentions_of, before_forward, replaced_forward
+from terrace.engines.vllm.internals.latents import LatentAttention, latent_refusals
 from terrace.engines.vllm.internals.model_tensors import ModelTensors
 from terrace.engines.vllm.internals.ranks import has_known_collectives
 from terrace.engines.vllm.internals.worker import Layer, Worker
+
+# For each run of several rows, MLA expands all earlier latents to K and V. A single row attends to
+# the latents themselves, with about three times the arithmetic. In DeepSeek V3, both ways cost the
+# same at 170 rows.
+_LATENT_RUN_ROWS_MIN = 128
 
 
 class _Enough(Exception):
@@ -49,10 +56,10 @@ def engine_refusal(worker: Worker) -> str:
         "layers without K and V": None in layers,
         "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
         f"models that get further inputs, as from {state}": bool(state),
-        "MLA": any(each and each.latent for each in layers),
         f"{kind.__name__} with tensor parallelism": lacks_votes,
     }
-    return _first_unsupported(unsupported)
+    of_latents = (latent_refusals(each.module) for each in layers if each and each.latent)
+    return next(filter(None, map(_first_unsupported, [unsupported, *of_latents])), "")
 
 
 def prefix_refusal(worker: Worker) -> str:
@@ -62,6 +69,7 @@ def prefix_refusal(worker: Worker) -> str:
     unsupported = {
         "LoRA": config.lora_config is not None,
         "models for images or sound": config.model_config.is_multimodal_model,
+        "MLA": config.model_config.use_mla,
     }
     return _first_unsupported(unsupported)
 
@@ -96,14 +104,19 @@ class SidePass:
         self.positions_max: int = config.model_config.max_model_len
         self.width: int = config.model_config.get_hidden_size()  # of a layer's input
         dtype = config.model_config.dtype
-        self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
+        self.has_latents = first.latent
+        head_size = first.head_size // 2 if first.latent else first.head_size
+        self.shape = KvShape(len(self._layers), first.heads, head_size, dtype)
         self.value_type: torch.dtype = first.value_type or dtype  # of the cache
         self._adapted = _layers_with_adapters(self._model) if config.lora_config else []
         self._builders = list(_builders_of(worker, self.device))
-        _share_workspace(worker.runner, [builder for _, builder in self._builders])
+        _share_workspaces(worker.runner, [builder for _, builder in self._builders])
         modules = [each.module for each in self._layers]
         empty = torch.empty(0, dtype=dtype, device=self.device)
         self._around = attentions_of(self._model, modules, empty, self.positions_max)
+        if first.latent:
+            pairs = zip(self._around, modules, strict=True)
+            self._around = [LatentAttention(around.module, layer) for around, layer in pairs]
 
     @contextlib.contextmanager
     def guarded(self) -> Iterator[None]:
@@ -125,6 +138,16 @@ class SidePass:
         """Where the KV of these positions is in the cache, on the device."""
         size = self.block_tokens
         return self.on_device(table[rows // size] * size + rows % size)
+
+    def run_numbers(self, rows: torch.Tensor) -> torch.Tensor:
+        """For each of the ascending `rows`, the number of its run in a pass. A pass of only the
+        first rows never has more runs than they have here."""
+        numbers = (rows.diff(prepend=rows[:1]) > 1).cumsum(0)
+        if not self.has_latents:
+            return numbers
+        is_short = numbers.bincount()[numbers] < _LATENT_RUN_ROWS_MIN
+        is_first = numbers.diff(prepend=numbers[:1] - 1) > 0
+        return (is_first | (is_short & (numbers < numbers[-1]))).cumsum(0) - 1
 
     def run(
         self,
@@ -169,7 +192,7 @@ class SidePass:
         """Each run of neighbouring rows poses as a request that ends with the run, and all share
         the table. A layer writes all KV before it attends, so the stock causal kernel gives later
         runs the new KV of earlier ones."""
-        runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
+        runs = rows.split(self.run_numbers(rows).bincount().tolist())
         runs = sorted(runs, key=len)  # FlashInfer wants those of one token first
         rows = torch.cat(runs)
         positions, slots = self.on_device(rows), self.slots(table, rows)
@@ -235,9 +258,10 @@ class SidePass:
 
         def before_attention(number: int, *arguments: torch.Tensor, **_: Any) -> None:
             layer = self._layers[number]
-            given = (*arguments[:3], plain.pop() if plain else arguments[1])
-            q, k, v, plain_k = (x.reshape(len(x), -1, layer.head_size) for x in given)
-            call(Seen(number, positions, q, k, v, plain_k, layer.module.impl.scale))
+            head_size = self.shape.head_size if layer.latent else layer.head_size
+            plain_k = plain.pop() if plain else None
+            inputs = self._around[number].inputs(arguments, plain_k, head_size)
+            call(Seen(number, positions, *inputs, layer.module.impl.scale))
 
         if len(watched) == len(self._layers):
             for around in {id(each.rope): each for each in self._around}.values():
@@ -338,22 +362,23 @@ def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[list[st
             yield names, builder(spec, names, worker.config, device)
 
 
-def _share_workspace(runner: Any, builders: Sequence[Any]) -> None:
-    """Each builder of FlashInfer would allocate 394 MiB or more, after vLLM has divided the GPU's
-    memory. One workspace serves all, because they work on one stream."""
-    needy = [builder for builder in builders if hasattr(builder, "set_workspace_buffer")]
-    if not needy:
-        return
-    theirs = [
-        builder._get_workspace_buffer()  # None: a composite of backends that need none
-        for kinds in runner.attn_groups
-        for kind in kinds
-        for builder in kind.metadata_builders
-        if hasattr(builder, "_get_workspace_buffer")
-    ]
-    if workspaces := [each for each in theirs if each is not None]:
-        for builder in needy:
-            builder.set_workspace_buffer(max(workspaces, key=torch.numel))
+def _share_workspaces(runner: Any, builders: Sequence[Any]) -> None:
+    """Each builder would hold a workspace, after vLLM has divided the GPU's memory: 394 MiB or more
+    with FlashInfer, and 72 MiB with MLA. One serves all, because they work on one stream."""
+
+    def theirs_with(name: str) -> list[Any]:
+        kinds = itertools.chain.from_iterable(runner.attn_groups)
+        return [each for kind in kinds for each in kind.metadata_builders if hasattr(each, name)]
+
+    for builder in builders:
+        if hasattr(builder, "set_workspace_buffer"):
+            theirs = [each._get_workspace_buffer() for each in theirs_with("_get_workspace_buffer")]
+            # None: a composite of backends that need none.
+            if workspaces := [each for each in theirs if each is not None]:
+                builder.set_workspace_buffer(max(workspaces, key=torch.numel))
+        if hasattr(builder, "chunked_prefill_workspace"):
+            for other in theirs_with("chunked_prefill_workspace")[:1]:
+                builder.chunked_prefill_workspace = other.chunked_prefill_workspace
 
 
 @contextlib.contextmanager

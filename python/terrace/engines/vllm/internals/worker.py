@@ -12,6 +12,7 @@ import torch
 from terrace.engines.core.callers import find_in_callers
 from terrace.engines.core.features import CACHE, Features, Refusal
 from terrace.engines.vllm.internals import groups, heads, needs
+from terrace.engines.vllm.internals.latents import latents_of
 from terrace.engines.vllm.internals.ranks import Ranks
 
 _CPU_RUNNERS = "vllm.v1.worker.cpu"
@@ -30,7 +31,7 @@ class Group:
 
 
 class Layer:
-    """An attention layer with K and V, or with the latent of MLA."""
+    """An attention layer with K and V, or with the latent of MLA, as latents.py divides it."""
 
     def __init__(self, module: Any) -> None:
         self.module = module
@@ -57,11 +58,18 @@ class Layer:
         """A cache of 8 bits holds K and V divided by these."""
         if self.cache.itemsize > 1:
             return 1.0, 1.0
-        return self.module._k_scale_float, self.module._v_scale_float
+        of_k = self.module._k_scale_float
+        return of_k, of_k if self.latent else self.module._v_scale_float
 
     def write(self, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
         """Through the attention backend, which knows the order of the bytes in a block."""
-        self.module.impl.do_kv_cache_update(self.module, k, v, self.cache, slots)
+        module = self.module
+        update = module.impl.do_kv_cache_update
+        if self.latent:
+            compressed, key = latents_of(k, v).tensor_split([module.kv_lora_rank], -1)
+            update(compressed[:, 0], key, self.cache, slots, module.kv_cache_dtype, module._k_scale)
+        else:
+            update(module, k, v, self.cache, slots)
 
 
 class Worker:

@@ -31,6 +31,7 @@ from terrace.engines.vllm.connector.extra_pass.parts import SideParts
 from terrace.engines.vllm.connector.extra_pass.placer import Placer
 from terrace.engines.vllm.connector.metadata import DocumentOutcome, DocumentWork
 from terrace.engines.vllm.connector.wording import with_our_options
+from terrace.engines.vllm.internals.latents import latents_of
 
 # The request waits for its loads for this share of a full prefill. Then it computes meanwhile.
 _WAIT_SHARE = 0.06
@@ -384,7 +385,8 @@ class _Assembly:
         return self._jobs.reader.read(layer, plane, self._own_blocks)[positions - self._work.start]
 
     def stored_k(self, layer: int, positions: torch.Tensor) -> torch.Tensor:
-        return self._stored(layer, cache_reader.K, positions)
+        k = self._stored(layer, cache_reader.K, positions)
+        return latents_of(k, self.stored_v(layer, positions)) if self._parts.side.has_latents else k
 
     def stored_v(self, layer: int, positions: torch.Tensor) -> torch.Tensor:
         return self._stored(layer, cache_reader.V, positions)

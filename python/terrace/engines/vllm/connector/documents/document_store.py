@@ -16,10 +16,11 @@ import torch
 import terrace
 from terrace._library import KEY_BYTES
 from terrace.batching import split_keys
-from terrace.engines.core.documents.content_index import Asks, ContentIndex, check_stored
+from terrace.engines.core.documents.content_index import ContentIndex, check_stored
 from terrace.engines.core.documents.host_buffers import registered
 from terrace.engines.core.documents.memory import DocumentMemory, chunks_of
 from terrace.engines.core.documents.repair import Seen, Steps
+from terrace.engines.core.search.prompt_probe import Asks
 from terrace.engines.vllm.connector.documents.stored_form import StoredForm
 from terrace.engines.vllm.connector.extra_pass.parts import SideParts
 from terrace.engines.vllm.connector.metadata import DocumentWork

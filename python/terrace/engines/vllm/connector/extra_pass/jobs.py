@@ -105,7 +105,7 @@ class Budget:
         share = 1.0 if last_layer is None else (last_layer + 1) / side.shape.layers
         while len(rows):
             some = rows[: side.tokens_max]
-            runs = (some.diff(prepend=some[:1]) > 1).cumsum(0)
+            runs = side.run_numbers(some)
             costs = (torch.arange(1, len(some) + 1) + runs * _RUN_COST)[
                 runs < side.runs_max
             ] * share

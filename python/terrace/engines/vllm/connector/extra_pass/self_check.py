@@ -45,7 +45,8 @@ class SelfCheck:
         count = min(side.block_tokens + 8, len(self._tokens), side.tokens_max)
         self._table, self._rows = torch.tensor(self._blocks), torch.arange(count)
         runs = [[1], [3, 4], [count // 2], [count - 2, count - 1]][-side.runs_max :]
-        self._scattered = torch.tensor(sorted({row for run in runs for row in run}))
+        scattered = torch.tensor(sorted({row for run in runs for row in run}))
+        self._scattered = scattered[side.run_numbers(scattered) < side.runs_max]
         self._slots = side.slots(self._table, self._rows)
         self._seen: list[Seen] = []
         self.token_seconds = 0.0  # after check_passes()

@@ -18,6 +18,7 @@ from terrace.engines.vllm.connector.documents.queue_watcher import QueueWatcher
 from terrace.engines.vllm.connector.documents.requests import DocumentRequest, DocumentRequests
 from terrace.engines.vllm.connector.metadata import DocumentOutcome, DocumentWork
 from terrace.engines.vllm.connector.scheduler.jumps import Jumps
+from terrace.engines.vllm.connector.scheduler.loads_in_flight import REPEATED_PART
 from terrace.engines.vllm.connector.scheduler.planner import Planner, Wait
 from terrace.engines.vllm.connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm.connector.scheduler.request_state import Offer, RequestState
@@ -90,8 +91,8 @@ class DocumentStage:
         return Wait.IN_LINE  # vLLM must ask its own cache again
 
     def _offer_prefix(self, state: RequestState, plan: DocumentPlan, local: int) -> Offer | Wait:
-        """The exact hit, and the approximate blocks behind it. One such block does not count,
-        because it may hold only the first words of a document."""
+        """The exact hit, and the approximate blocks behind it. A few such blocks do not count,
+        because they may hold only the first words of a document, and make the answer inexact."""
         exact = self._planner.offer(state, local)
         if isinstance(exact, Wait) or state.reuse.approximate_from is not None:
             return exact
@@ -99,8 +100,9 @@ class DocumentStage:
         hit = max(local, exact.answer.hit_tokens)
         if plan.repairs_anew or hit + 2 * size >= state.request.num_tokens:
             return exact
-        names = _approximate_names(plan, state.request)
-        needed = (state.request.block_hashes[i] for i in (local // size, hit // size + 1))
+        names = state.reuse.approximate_names = _approximate_names(plan, state.request)
+        too_few = hit + max(1, (state.request.num_tokens - hit) // REPEATED_PART // size) * size
+        needed = (state.request.block_hashes[i] for i in (local // size, too_few // size))
         group = self._engine.rules[0].group
         if all(self._engine.blocks.has_cached_block(h.translate(names), group) for h in needed):
             self._rename(state, plan, local)
@@ -108,7 +110,7 @@ class DocumentStage:
             return Wait.IN_LINE  # vLLM must ask its own cache again
         if self._meets_silence(exact) or not self._planner.may_load(state):
             return exact
-        is_stored = self._probe(state, names, hit)
+        is_stored = self._probe(state, names, hit, too_few)
         if is_stored is None:
             return self._planner.wait_for_answer(state)
         return self._offer_probed(state, plan, local) if is_stored else exact
@@ -121,8 +123,9 @@ class DocumentStage:
         self._rename(state, plan, own.probed_hit)
         return self._planner.offer(state, local)
 
-    def _probe(self, state: RequestState, names: bytes, hit: int) -> bool | None:
-        """Whether the nodes have approximate blocks behind the hit. None: not known yet."""
+    def _probe(self, state: RequestState, names: bytes, hit: int, too_few: int) -> bool | None:
+        """Whether approximate blocks on the nodes lengthen the hit to more than `too_few` tokens.
+        None: not known yet."""
         own = state.reuse
         size = self._engine.hash_tokens
         current = state.lookups.current
@@ -137,7 +140,6 @@ class DocumentStage:
             hashes[hit // size :] = [each.translate(names) for each in hashes[hit // size :]]
             own.probe = self._lookups.ask_under(current, hashes)
             own.probed_hit = hit
-        too_few = hit + size
         if not own.probe.decides(too_few):
             self._lookups.wait(own.probe, too_few, is_idle=not self._engine.queue.running())
         if (answer := self._lookups.answer_of(state, own.probe)) is None:

@@ -292,15 +292,16 @@ class Planner:
     def _follows(self, state: RequestState, offer: Offer) -> bool:
         """Whether it waits for another request's load, and then hits in vLLM's own cache. After a
         wait that has brought it nothing, it loads by itself."""
+        if state.is_ingest or state.request.skips_cache:
+            return False
         end = max(offer.last, offer.end_max)  # also if it would jump
-        if end <= offer.begin:
+        leader = self._loads.leader_with_documents(state, offer.begin)
+        if leader is None and end <= offer.begin:
             return False
         earlier = state.load.followed
         if earlier is not None and earlier[0] == offer.begin:
             return earlier[1] in self._loads
-        if state.is_ingest:
-            return False
-        if (leader := self._loads.leader_of(state, offer.begin, end)) is not None:
+        if (leader := leader or self._loads.leader_of(state, offer.begin, end)) is not None:
             state.load.followed = offer.begin, leader
             self._statistics.add("loads_shared")
         return leader is not None
@@ -323,7 +324,7 @@ class Planner:
                 request.request_id, offer.slots, max(request.num_tokens, offer.slots)
             )
             is_shared = self._engine.caches_prefixes and not state.is_ingest
-            self._loads.add(state, offer.begin, offer.last, is_shared=is_shared)
+            self._loads.add(state, offer, is_shared=is_shared)
         return offer
 
     def begin_run(self, state: RequestState) -> None:

@@ -119,6 +119,7 @@ class ReuseState:
     """Of DocumentStage."""
 
     approximate_from: int | None = None  # the blocks from this token on have approximate names
+    approximate_names: bytes | None = None  # for bytes.translate(), if it may take such blocks
     is_private: bool = False  # an ingest: no other request finds its blocks
     probe: Lookup | None = None  # for approximate blocks behind its exact hit
     probed_hit: int = -1  # that hit
