@@ -5,7 +5,7 @@ import re
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
-from manual.pages import ROOT, rows_below, table
+from manual.pages import ROOT, escaped, rows_below, table
 
 OUTPUT = ROOT / "tools/bench/measurements.md"
 IMAGES = ROOT / "docs/images"
@@ -17,6 +17,11 @@ SOURCES = (
     "node-loss", "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
     "semantic-cache", "semantic-answers",
 )  # fmt: skip
+
+_REPORT = re.compile(r"(?ms)^<!-- ([\w-]+) -->\n(.*?)^<!-- end -->")
+_MISSED_MARK = re.compile(r"^MISSED|, missed\*\*")
+_MISSED_ROW = re.compile(r"\| (.*) \| \*\*(\S+), missed\*\* \| (.*) \|")
+_MISSED_LINE = re.compile(r"MISSED +(.*): (\S+) \((at \w+ \S+)\)")
 
 # For each row of a table: its title, the benchmark, and how that benchmark's rows begin.
 _MOONCAKE = (
@@ -131,12 +136,25 @@ def _connector() -> str:
     return table(head, rows)
 
 
+def _missed() -> str:
+    """Of all reports, also those that the page does not quote."""
+    rows = []
+    for name, report in _REPORT.findall(OUTPUT.read_text()):
+        for line in filter(_MISSED_MARK.search, report.splitlines()):
+            if not (found := _MISSED_ROW.fullmatch(line) or _MISSED_LINE.fullmatch(line)):
+                raise ValueError(f"{OUTPUT.name}: {name} has a miss in an unknown form: {line}")
+            what, value, target = found.groups()
+            rows.append((f"`{name}`", escaped(what), value, target))
+    return table(("Benchmark", "Figure", "Measured", "Target"), rows)
+
+
 PARTS = {
     "origin": _origin,
     "peers": lambda: _pairs("Peer", _mooncake() + _lmcache()),
     "vllm": _vllm,
     "ceilings": lambda: _pairs("Ceiling", _ceilings()),
     "connector": _connector,
+    "missed": _missed,
 }
 
 
