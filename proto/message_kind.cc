@@ -1,8 +1,5 @@
 #include "proto/message_kind.h"
 
-#include <array>
-#include <cstring>
-
 #include "base/bytes.h"
 #include "base/limits.h"
 #include "proto/delivery_writer.h"
@@ -25,21 +22,18 @@ Status check_count(std::string_view bytes, size_t entry, size_t max, const char*
 }
 }  // namespace
 
-void pack_info(const WireInfo& info, std::string* out) {
-  // A lookup packs thousands, and a ByteWriter for each would take longer than their search.
-  std::array<char, kWireInfoBytes> bytes{};
-  char* next = bytes.data();
-  const auto put = [&next](auto number) {
-    std::memcpy(next, &number, sizeof(number));
-    next += sizeof(number);
-  };
-  put(static_cast<uint8_t>(info.code));
-  put(uint8_t{info.tiers});
-  put(uint16_t{info.sections});
-  put(uint32_t{info.load_us});
-  put(uint64_t{info.bytes});
-  put(uint64_t{info.generation});
-  out->append(bytes.data(), bytes.size());
+std::string pack_infos(std::span<const WireInfo> infos) {
+  ByteWriter w;
+  w.reserve(infos.size() * kWireInfoBytes);
+  for (const WireInfo& info : infos) {
+    w.u8(static_cast<uint8_t>(info.code));
+    w.u8(info.tiers);
+    w.u16(info.sections);
+    w.u32(info.load_us);
+    w.u64(info.bytes);
+    w.u64(info.generation);
+  }
+  return w.take();
 }
 
 StatusOr<std::vector<WireInfo>> unpack_infos(std::string_view bytes, size_t max) {

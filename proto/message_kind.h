@@ -79,7 +79,7 @@ inline constexpr size_t kWireSectionBytes = 12;
 
 // Each pack_* encodes an array. Each unpack_* refuses lengths that are not a multiple of the entry,
 // and counts over `max`; its kInvalidArgument names the limit.
-void pack_info(const WireInfo& info, std::string* out);
+std::string pack_infos(std::span<const WireInfo> infos);
 StatusOr<std::vector<WireInfo>> unpack_infos(std::string_view bytes, size_t max);
 std::string pack_keys(std::span<const ChunkKey> keys);
 /// The keys are not copied: the span points into `bytes`.

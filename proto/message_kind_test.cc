@@ -51,10 +51,8 @@ TEST(PackedArrays, round_trips) {
 }
 
 TEST(PackedArrays, infos_and_keys) {
-  std::string packed;
   const WireInfo info{StatusCode::kOk, mask_of(Tier::nvme), 64, 120, uint64_t{1} << 25, 7};
-  pack_info(info, &packed);
-  pack_info({}, &packed);
+  const std::string packed = pack_infos(std::vector{info, WireInfo()});
   const auto infos = unpack_infos(packed, 2);
   ASSERT_TRUE(infos.ok());
   EXPECT_EQ((*infos)[0], info);

@@ -74,10 +74,10 @@ terrace_library(storage_policy
           policy/learned/return_model.cc policy/learned/reuse_learner.cc
           policy/guard/name_table.cc policy/guard/policy_guard.cc policy/guard/shadow_caches.cc
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
-          policy/prefix_policy.cc
+          policy/prefix_policy.cc policy/requests/prefix_policy_requests.cc
           policy/policy_kind.cc policy/prefix_tree.cc
           policy/prompt_units.cc policy/prompt_units_gaps.cc
-          policy/requested_units.cc policy/segments.cc
+          policy/requests/requested_units.cc policy/segments.cc
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/victim_walk.cc
           policy/write_budget.cc policy/guard/write_filter.cc
   DEPS terrace::base)

@@ -184,7 +184,7 @@ class FetchFramesTest : public SdkFixture {
   void until_heard() {
     const OpId op = *client_->lookup(ns_, std::vector{key_of(1)}, {});
     proto::LookupReply reply;
-    pack_info({}, reply.mutable_infos());
+    reply.mutable_infos()->append(pack_infos(std::vector<WireInfo>(1)));
     send_message(MessageKind::lookup_reply, node_.next_message().tag, reply.SerializeAsString());
     EXPECT_TRUE(client_->wait(op, std::chrono::seconds(15)).ok());
   }

@@ -20,7 +20,9 @@ void FakeNode::lookup(PeerId peer, uint64_t tag, const std::string& body) {
   TERRACE_CHECK(request.ParseFromString(body));
   proto::LookupReply out;
   const auto keys = *view_keys(request.keys(), kKeysPerRequestMax);
-  for (const ChunkKey& key : keys) pack_info(info_of(key), out.mutable_infos());
+  std::vector<WireInfo> infos;
+  for (const ChunkKey& key : keys) infos.push_back(info_of(key));
+  out.set_infos(pack_infos(infos));
   if (request.lease_ms() > 0) out.set_lease(++leases_);
   reply(peer, MessageKind::lookup_reply, tag, out.SerializeAsString());
 }
@@ -34,7 +36,7 @@ void FakeNode::match(PeerId peer, uint64_t tag, const std::string& body) {
   std::string bits((keys.size() + 7) / 8, '\0');
   for (uint32_t i = 0; i < keys.size(); ++i) {
     const WireInfo info = info_of(keys[i]);
-    pack_info(info, out.mutable_infos());
+    out.mutable_infos()->append(pack_infos({&info, 1}));
     if (info.code != StatusCode::kOk || out.longest() != i) continue;
     out.set_longest(i + 1);
     bits[i / 8] = static_cast<char>(bits[i / 8] | 1 << (i % 8));
@@ -65,7 +67,7 @@ void FakeNode::list(PeerId peer, uint64_t tag, const std::string& body) {
   for (; at != objects_.end() && out.entries_size() < static_cast<int>(request.limit()); ++at) {
     proto::ListReply::Entry* entry = out.add_entries();
     entry->set_key(pack_keys({&at->first, 1}));
-    pack_info(info_of(at->first), entry->mutable_info());
+    entry->set_info(pack_infos(std::vector{info_of(at->first)}));
   }
   out.set_more(at != objects_.end());
   reply(peer, MessageKind::list_reply, tag, out.SerializeAsString());

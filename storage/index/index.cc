@@ -79,31 +79,48 @@ std::vector<uint32_t> Index::find_all(NamespaceId ns, std::span<const ChunkKey> 
 }
 
 std::vector<uint32_t> Index::find_all(std::span<const uint64_t> names) const {
-  std::vector<uint32_t> ids(names.size(), kNoEntry);
-  if (buckets_used_ == 0) return ids;
-  std::array<uint32_t, kPrefetchedTogether> walking{};  // indices of names
-  for (size_t first = 0; first < names.size(); first += walking.size()) {
-    size_t count = std::min(walking.size(), names.size() - first);
-    for (size_t i = 0; i < count; ++i) {
-      walking[i] = static_cast<uint32_t>(first + i);
-      ids[first + i] = bucket_of(hash_of(names[first + i]));  // an entry of its chain later
-      prefetch_line(&buckets_[ids[first + i]]);
-    }
-    // Each pass takes all chains one step further, until they reach their names or end.
-    for (bool in_bucket = true; count > 0; in_bucket = false) {
-      for (const uint32_t name : std::span(walking).first(std::exchange(count, 0))) {
-        uint32_t& id = ids[name];
-        if (!in_bucket && name_in_index(entries_[id]) == names[name]) continue;
-        id = in_bucket ? buckets_[id] - 1 : entries_[id].chain;
-        if (id == kNoEntry) continue;
-        const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
-        prefetch_line(entry);
-        prefetch_line(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
-        walking[count++] = name;
-      }
-    }
+  std::vector<uint32_t> ids(names.size());
+  for (size_t first = 0; first < names.size(); first += kPrefetchedTogether) {
+    const size_t count = std::min<size_t>(kPrefetchedTogether, names.size() - first);
+    find_together(names.subspan(first, count), std::span(ids).subspan(first, count));
   }
   return ids;
+}
+
+void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  std::array<uint64_t, kPrefetchedTogether> names{};
+  std::array<uint32_t, kPrefetchedTogether> ids{};
+  for (size_t first = 0; first < keys.size(); first += names.size()) {
+    const size_t count = std::min(names.size(), keys.size() - first);
+    for (size_t i = 0; i < count; ++i) names[i] = block_name(ns, keys[first + i]);
+    find_together(std::span(names).first(count), std::span(ids).first(count));
+  }
+}
+
+/// For at most kPrefetchedTogether names.
+void Index::find_together(std::span<const uint64_t> names, std::span<uint32_t> ids) const {
+  std::ranges::fill(ids, kNoEntry);
+  if (buckets_used_ == 0) return;
+  std::array<uint32_t, kPrefetchedTogether> walking{};  // indices of names
+  size_t count = names.size();
+  for (uint32_t i = 0; i < count; ++i) {
+    walking[i] = i;
+    ids[i] = bucket_of(hash_of(names[i]));  // an entry of its chain later
+    prefetch_line(&buckets_[ids[i]]);
+  }
+  // Each pass takes all chains one step further, until they reach their names or end.
+  for (bool in_bucket = true; count > 0; in_bucket = false) {
+    for (const uint32_t name : std::span(walking).first(std::exchange(count, 0))) {
+      uint32_t& id = ids[name];
+      if (!in_bucket && name_in_index(entries_[id]) == names[name]) continue;
+      id = in_bucket ? buckets_[id] - 1 : entries_[id].chain;
+      if (id == kNoEntry) continue;
+      const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
+      prefetch_line(entry);
+      prefetch_line(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
+      walking[count++] = name;
+    }
+  }
 }
 
 /// Buckets split in their order, so the entries of the next ones can load meanwhile.

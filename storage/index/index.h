@@ -84,7 +84,7 @@ class Index {
   /// The same for find().
   std::vector<uint32_t> find_all(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Loads what find() will read for these keys into the CPU's cache.
-  void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const { find_all(ns, keys); }
+  void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Adds a new entry with this name. The name must not be in the index.
   uint32_t insert(NamespaceId ns, const ChunkKey& key);
   /// Removes the entry from the hash table. The entry stays valid until release().
@@ -109,6 +109,7 @@ class Index {
   uint64_t memory_bytes() const;
 
  private:
+  void find_together(std::span<const uint64_t> names, std::span<uint32_t> ids) const;
   static uint64_t hash_of(NamespaceId ns, const ChunkKey& key);
   static uint64_t hash_of(uint64_t name);
   uint32_t bucket_of(uint64_t hash) const;

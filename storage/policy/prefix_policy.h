@@ -26,7 +26,7 @@
 #include "storage/policy/policy_kind.h"
 #include "storage/policy/prefix_tree.h"
 #include "storage/policy/prompt_units.h"
-#include "storage/policy/requested_units.h"
+#include "storage/policy/requests/requested_units.h"
 #include "storage/policy/use_records.h"
 
 namespace terrace {
@@ -128,6 +128,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   size_t note_further_shards(const PromptUse& part);
   void note_objects(const PromptUse& prompt);
   void find_objects(const PromptUse& prompt);
+  bool was_used_after(uint32_t id, Nanos time) const { return records_[id].last_use > time; }
   bool note_use(uint32_t id, const PromptUse& prompt, Nanos asked);
   bool is_end(uint32_t id) const;
   void note_request(const PromptUse& prompt, size_t index, Nanos asked);

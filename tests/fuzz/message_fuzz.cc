@@ -250,8 +250,7 @@ extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
     fetch.set_blocks(pack_words(blocks) + pack_words(blocks));
     i = 3;
   }
-  std::string infos;
-  pack_info({}, &infos);
+  const std::string infos = pack_infos(std::vector<WireInfo>(1));
   const uint32_t words[] = {1, 2, 3};
   const std::string seeds[kParsers] = {pack_fragments(fragments),
                                        pack_deliveries({&delivery, 1}),

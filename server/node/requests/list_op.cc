@@ -95,7 +95,7 @@ void ListOp::opened(bool ok) {
     proto::ListReply::Entry* entry = body_.add_entries();
     entry->set_key(pack_keys({&listed.key, 1}));
     entry->set_raw_key(reader_->header().raw_key);
-    pack_info(info, entry->mutable_info());
+    entry->set_info(pack_infos({&info, 1}));
   }
   ++at_;
   next();

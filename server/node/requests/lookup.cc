@@ -54,7 +54,7 @@ std::vector<bool> probe(NodeContext* context, const AskedNamespace& ns,
   if (held != nullptr) held->resize(keys.size());
   std::vector<bool> present(keys.size());
   uint64_t found_count = 0;
-  if (infos != nullptr) infos->reserve(keys.size() * kWireInfoBytes);
+  std::vector<WireInfo> found_infos(infos != nullptr ? keys.size() : 0);
   const auto objects = context->store->find_all(ns.id, keys, pins);
   AccessLog& accesses = context->prompts->accesses();
   for (size_t i = 0; i < keys.size(); ++i) {
@@ -67,8 +67,9 @@ std::vector<bool> probe(NodeContext* context, const AskedNamespace& ns,
       if (there->local == i) ++there->local;
       if (held != nullptr) (*held)[i] = found->logical_bytes;
     }
-    if (infos != nullptr) pack_info(info_of(*context, found), infos);
+    if (infos != nullptr) found_infos[i] = info_of(*context, found);
   }
+  if (infos != nullptr) *infos = pack_infos(found_infos);
   context->counters->keys_looked_up.add(keys.size());
   context->counters->keys_found.add(found_count);
   return present;
@@ -86,16 +87,6 @@ uint64_t lease_of(NodeContext* context, Session* session, std::vector<Pin> pins,
   const StatusOr<uint64_t> lease = session->leases().grant(std::move(pins), ttl);
   (lease.ok() ? context->counters->leases_granted : context->counters->leases_refused).add();
   return lease.ok() ? *lease : 0;
-}
-
-void pin_present(NodeContext* context, NamespaceId ns, std::span<const ChunkKey> keys,
-                 const std::vector<bool>& present, std::vector<Pin>* pins) {
-  if (pins->empty()) pins->reserve(present.size());
-  for (size_t i = 0; i < present.size(); ++i) {
-    if (!present[i]) continue;
-    StatusOr<Pin> pin = context->store->pin(ns, keys[i]);
-    if (pin.ok()) pins->push_back(*std::move(pin));
-  }
 }
 
 /// A node that may have missed a purge would refuse the second save.
@@ -206,9 +197,8 @@ Status fill(NodeContext* context, Session* session, const proto::MatchRequest& r
   reply->set_restorable(bits);
   if (request.lease_ms() == 0 || longest == 0) return ok_status();
   std::vector<Pin> pins;
-  for (size_t g = 0; g < groups.size(); ++g) {
-    groups[g].present.resize(longest);
-    pin_present(context, ns->id, keys[g], groups[g].present, &pins);
+  for (const auto group_keys : keys) {
+    context->store->find_all(ns->id, group_keys.first(longest), &pins);
   }
   reply->set_lease(lease_of(context, session, std::move(pins), request.lease_ms()));
   return ok_status();

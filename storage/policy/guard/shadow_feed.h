@@ -3,7 +3,7 @@
 // blocks may be stored, and a shadow cache that had them would count hits that no cache could have.
 //
 // A request merges the shards of each run into the first one, which then has the bytes of all. So
-// its cost does not grow with the ranks. A new put of that shard undoes this.
+// the shadow caches order one object for each run. A new put of that shard undoes this.
 // No I/O; times are seconds of one clock that never goes back. Thread-confined.
 #pragma once
 #include <cstdint>

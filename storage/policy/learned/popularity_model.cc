@@ -6,9 +6,8 @@
 #include <cmath>
 #include <utility>
 
-#include "storage/policy/learned/gap_table.h"
-
 #include "base/system/prefetch.h"
+#include "storage/policy/learned/gap_table.h"
 
 namespace terrace {
 namespace {

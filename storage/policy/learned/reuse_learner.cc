@@ -21,8 +21,12 @@ double chance_of(double logit) {
   return 1 / (1 + std::exp(-logit));
 }
 
+uint16_t depth_at(size_t place) {
+  return static_cast<uint16_t>(std::min<size_t>(place, KnownBlock::kDepthMax));
+}
+
 void set_depth(KnownBlock* block, size_t place) {
-  block->depth = std::min<size_t>(place, KnownBlock::kDepthMax) & KnownBlock::kDepthMax;
+  block->depth = depth_at(place) & KnownBlock::kDepthMax;
 }
 }  // namespace
 
@@ -265,8 +269,7 @@ ReuseLearner::Facts ReuseLearner::facts_of(const KnownBlock* block, double time_
 
 ReuseLearner::Facts ReuseLearner::facts_at(size_t place) const {
   if (place >= outlooks_.size()) return {};
-  const auto depth = static_cast<uint16_t>(std::min<size_t>(place, KnownBlock::kDepthMax));
-  return {.outlook = outlooks_[place], .depth = depth};
+  return {.outlook = outlooks_[place], .depth = depth_at(place)};
 }
 
 void ReuseLearner::share_outlook(uint64_t name, Outlook outlook) {
