@@ -49,6 +49,11 @@ struct NamedPart {
   /// Its first blocks, which the engine holds under its claims. The nodes count them as hits, and
   /// the client asks for no single blocks in place of their runs.
   uint32_t claimed = 0;
+  /// Not 0: the part has windows or states, and the lookup asks only for the blocks that a hit may
+  /// need. These include so many blocks before the end of the first part's stored prefix, and the
+  /// last so many. Blocks that it has not asked for are kNotFound. Such parts need `trailing`, and
+  /// come last. The first part must then have all blocks of its group, without `trailing`.
+  uint32_t checkpoint_blocks = 0;
 };
 
 /// Blocks of one KV cache group, by the objects that hold them: runs and single blocks.

@@ -49,11 +49,15 @@ bool PromptSearch::may_be_home(uint32_t node) const {
   return neighbours_.empty() || nodes_[node].local || std::ranges::count(neighbours_, node) > 0;
 }
 
+bool PromptSearch::found_shared_prefix() const {
+  return depth_ > 0 && std::ranges::any_of(answers_, [this](const NodeAnswer& answer) {
+           return answer.held[depth_ - 1] && answer.forks >= kForksOfSharedMin;
+         });
+}
+
 bool PromptSearch::found_conversation() const {
   if (depth_ <= kStoredShareOfNewMax * static_cast<double>(keys_.size())) return false;
-  return std::ranges::none_of(answers_, [this](const NodeAnswer& answer) {
-    return answer.held[depth_ - 1] && answer.forks >= kForksOfSharedMin;
-  });
+  return !found_shared_prefix();
 }
 
 /// Any other hint may be old, or lead to a new copy of a shared prefix.
@@ -69,14 +73,21 @@ bool PromptSearch::is_named_at_anchor(NodeId node) const {
   return has_asked_keepers && std::ranges::any_of(answers_, has_such_hint);
 }
 
+/// Another node may have the missing keys, and without them the later ones are of no use.
+bool PromptSearch::has_gap() const {
+  const auto end = found_.begin() + depth_;
+  return std::find(found_.begin() + std::min(options_.claimed, depth_), end, false) != end;
+}
+
 /// A client that has moved the conversation to another node has left a hint.
 bool PromptSearch::is_final(const NodeAnswer& answer) const {
   const Candidate& node = nodes_[answer.node];
   if (!node.takes_puts || answer.link != LinkHealth::good) return false;
   if (!found_conversation() || !answer.held[depth_ - 1] || scattered(answer)) return false;
+  if (has_gap()) return false;
   const std::optional<EarlierTurn>& earlier = options_.earlier;
   if (!earlier || node.id != earlier->home) {
-    return is_named_at_anchor(node.id) && prefix() == depth_ && hinted_nodes().empty();
+    return is_named_at_anchor(node.id) && hinted_nodes().empty();
   }
   const bool has_moved = std::ranges::any_of(answer.hints, [&](const HolderHint& hint) {
     return hint.position >= earlier->keys && hint.holder != node.id;

@@ -66,6 +66,8 @@ class PromptSearch {
     /// An earlier search has found the conversation on the expected nodes, so this one asks no
     /// others, except for those of the client's host.
     bool expects_only = false;
+    /// The first keys, which the engine holds itself. Their home may have evicted them.
+    uint32_t claimed = 0;
   };
   /// `nodes` and `keys` outlive this object. At least one key.
   PromptSearch(Candidates nodes, std::span<const ChunkKey> keys, Options options);
@@ -83,6 +85,8 @@ class PromptSearch {
   /// Whether a new conversation may go to the node. Those that keep the hints of a large cluster
   /// answer most searches, and must not get all conversations that leave full hosts.
   bool may_be_home(uint32_t node) const;
+  /// Several different blocks have followed the last stored one.
+  bool found_shared_prefix() const;
   /// The stored blocks are one conversation, which all clients continue on their holder.
   bool found_conversation() const;
   /// The answer of the conversation's home, which the earlier turn or a hint has named, has ended
@@ -108,6 +112,7 @@ class PromptSearch {
   void ask_possible_homes();
   void ask_neighbours();
   bool is_named_at_anchor(NodeId node) const;
+  bool has_gap() const;
   bool is_final(const NodeAnswer& answer) const;
   std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();

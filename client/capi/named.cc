@@ -80,8 +80,8 @@ StatusOr<OpId> lookup_named(Client* client, std::span<const terrace_named_part* 
   for (const terrace_named_part* each : given) {
     TERRACE_ASSIGN_OR_RETURN(const terrace_named_part from, read(each));
     TERRACE_ASSIGN_OR_RETURN(Names names, read_names(from.names));
-    parts.push_back(
-        {read_shards(from.names, 0), std::move(names), from.trailing, from.first, from.claimed});
+    parts.push_back({read_shards(from.names, 0), std::move(names), from.trailing, from.first,
+                     from.claimed, from.checkpoint_blocks});
   }
   return client->lookup_named(std::move(parts), options);
 }

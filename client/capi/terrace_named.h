@@ -37,7 +37,8 @@ typedef struct {
   terrace_names names; /* of each block */
   uint32_t trailing;
   uint32_t first;
-  uint32_t claimed; /* its first blocks, which the engine holds under terrace_claim() */
+  uint32_t claimed;           /* its first blocks, which the engine holds under terrace_claim() */
+  uint32_t checkpoint_blocks; /* as NamedPart::checkpoint_blocks in named_types.h */
 } terrace_named_part;
 #define TERRACE_NAMED_PART_INIT \
   { .size = sizeof(terrace_named_part) }

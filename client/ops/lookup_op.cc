@@ -116,7 +116,7 @@ std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> requ
 }
 
 std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
-                                            NamespaceId runs_ns, size_t keys,
+                                            NamespaceId runs_ns, std::vector<size_t> keys,
                                             std::shared_ptr<std::optional<uint32_t>> run) {
   RequestOp::Parts parts = parts_of(request, 0);
   parts.request_kind = MessageKind::lookup_request;
@@ -127,11 +127,14 @@ std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest
     request->mutable_chunks()->set_runs_namespace_id(id);
     return ok_status();
   };
-  parts.read = [keys, run = std::move(run)](Operations* operations, uint32_t node,
-                                            const Message& message, Completion* out) -> Status {
+  parts.read = [keys = std::move(keys), run = std::move(run)](Operations* operations, uint32_t node,
+                                                              const Message& message,
+                                                              Completion* out) -> Status {
     TERRACE_ASSIGN_OR_RETURN(const proto::LookupReply reply, parse_lookup(message));
-    if (reply.has_run()) *run = reply.run();
-    return read_lookup(reply, reply.has_run() ? keys : 0, operations, node, out);
+    if (!reply.has_run()) return read_lookup(reply, 0, operations, node, out);
+    if (reply.run() >= keys.size()) return malformed_lookup("a run that was not asked for");
+    *run = reply.run();
+    return read_lookup(reply, keys[reply.run()], operations, node, out);
   };
   return std::make_unique<RequestOp>(std::move(parts));
 }

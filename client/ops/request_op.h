@@ -55,9 +55,9 @@ std::unique_ptr<ClientOp> make_lookup(std::span<const ChunkKey> keys, uint32_t l
 std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> request,
                                       std::shared_ptr<proto::PromptFacts> facts);
 /// A lookup with LookupRequest.chunks, whose runs are in `runs_ns`. If the node names a run, `run`
-/// gets it, and the completion has `keys` infos.
+/// gets it, and the completion has keys[run] infos.
 std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
-                                            NamespaceId runs_ns, size_t keys,
+                                            NamespaceId runs_ns, std::vector<size_t> keys,
                                             std::shared_ptr<std::optional<uint32_t>> run);
 std::unique_ptr<ClientOp> make_describe(std::span<const ChunkKey> keys, uint32_t deadline_ms);
 std::unique_ptr<ClientOp> make_match(std::span<const GroupKeys> groups, uint32_t lease_ms,

@@ -11,7 +11,7 @@
 namespace terrace {
 namespace {
 
-constexpr size_t kPiecesInFlightMax = 32;  // per node
+constexpr size_t kPiecesInFlightMax = 64;  // per node
 /// A node that must be connected first gets so many times the patience. So does any node for
 /// objects that belong to no prompt, because no engine computes them again.
 constexpr int kLongPatience = 5;
@@ -42,15 +42,35 @@ ClusterSearch::ClusterSearch(const RoutingContext& context, const ClientOp::Head
       earlier_(earlier_turn()),
       first_keys_{0} {
   for (uint32_t part = 0; part < query_.parts.size(); ++part) {
-    const auto keys = static_cast<uint32_t>(query_.parts[part].keys.size());
-    for (uint32_t first = 0; first < keys; first += kKeysPerRequestMax) {
-      pieces_.push_back({part, first, std::min(kKeysPerRequestMax, keys - first)});
-    }
+    add_pieces(part);
     if (part == 0) lead_pieces_ = pieces_.size();
-    first_keys_.push_back(first_keys_.back() + keys);
+    first_keys_.push_back(first_keys_.back() + query_.parts[part].keys.size());
   }
   missing_ = first_keys_.back();
   found_.resize(missing_);
+}
+
+void ClusterSearch::add_pieces(uint32_t part) {
+  const auto keys = static_cast<uint32_t>(query_.parts[part].keys.size());
+  uint32_t first = 0;
+  if (part > 1 && query_.parts[part - 1].ns == query_.parts[part].ns) {
+    first = std::min(keys, kKeysPerRequestMax - pieces_.back().count);
+    pieces_.back().count += first;
+  }
+  for (; first < keys; first += kKeysPerRequestMax) {
+    pieces_.push_back({part, first, std::min(kKeysPerRequestMax, keys - first)});
+  }
+}
+
+std::vector<ChunkKey> ClusterSearch::keys_of(const Piece& piece) const {
+  std::vector<ChunkKey> keys;
+  keys.reserve(piece.count);
+  for (size_t part = piece.part; keys.size() < piece.count; ++part) {
+    auto own = std::span(query_.parts[part].keys).subspan(part == piece.part ? piece.first : 0);
+    own = own.first(std::min(own.size(), piece.count - keys.size()));
+    keys.insert(keys.end(), own.begin(), own.end());
+  }
+  return keys;
 }
 
 void ClusterSearch::begin() {
@@ -91,13 +111,16 @@ PromptSearch::Options ClusterSearch::expectations() {
     std::vector<NodeId>& ids = options.expected;
     if (std::find(ids.begin(), ids.end(), id) == ids.end()) ids.push_back(id);
   };
-  for (const NodeId id : query_.place.holders) {
+  std::vector<NodeId> named(query_.place.holders.begin(), query_.place.holders.end());
+  named.insert(named.end(), query_.probable_holders.begin(), query_.probable_holders.end());
+  for (const NodeId id : named) {
     const auto node = index_of(nodes_.candidates, id);
     if (node && !avoided(*node)) expect(*node);
   }
   options.expects_all = !options.expected.empty();
   options.expects_only = query_.expects_only && options.expects_all;
   options.earlier = earlier_;
+  options.claimed = query_.claimed;
   options.unrelated = !prompts_;
   expected_.assign(keys.size(), kNoNode);
   std::optional<uint32_t> node;
@@ -132,7 +155,7 @@ void ClusterSearch::send_more(uint32_t node) {
     const Piece& piece = pieces_[asked.sent];
     const SearchPart& part = query_.parts[piece.part];
     auto request = std::make_shared<proto::LookupRequest>();
-    request->set_keys(pack_keys(std::span(part.keys).subspan(piece.first, piece.count)));
+    request->set_keys(pack_keys(keys_of(piece)));
     request->set_lease_ms(query_.lease_ms);
     request->set_uncounted(true);
     request->set_prompt(prompts_ && piece.part == 0 && nodes_.slots.size() > 1);
@@ -205,41 +228,41 @@ void ClusterSearch::ask_holder(uint32_t node) {
   if (asked.wanted < pieces_.size()) ask(node, pieces_.size());
   const std::vector<bool>& held = asked.answer.held;
   const auto depth = static_cast<size_t>(held.rend() - std::find(held.rbegin(), held.rend(), true));
-  const bool has_conversation = depth > 0 && asked.answer.forks < kForksOfSharedMin;
-  if (query_.chunks && has_conversation && depth < held.size()) {
+  if (query_.chunks == nullptr || depth == 0 || depth == held.size()) return;
+  if (asked.chunks == nullptr || !asked.chunks->was_asked_for(depth)) {
     ask_for_chunks(node, {depth, depth + 1});
   }
 }
 
-void ClusterSearch::ask_for_chunks(uint32_t node, ChunkQuestion::Runs runs) {
-  Asked& asked = asked_[node];
-  if (runs.first == runs.end || std::exchange(asked.asked_for_chunks, true)) return;
-  asked.awaits_chunks = true;
-  auto request = std::make_shared<proto::LookupRequest>();
-  request->set_lease_ms(query_.lease_ms);
-  request->set_uncounted(true);
+void ClusterSearch::ask_for_chunks(uint32_t node, RunRange runs) {
+  if (runs.first == runs.end) return;
+  const ChunkQuestion& question = *query_.chunks;
   const SearchPart& lead = query_.parts[0];
-  query_.chunks->write(runs, lead.keys, request->mutable_chunks());
-  const auto run = std::make_shared<std::optional<uint32_t>>();
-  ClientOp::Head head = head_;
-  head.ns = query_.chunks->chunks_namespace();
-  head.node = nodes_.slots[node];
-  context_.operations->submit_part(
-      make_chunk_search(std::move(request), lead.ns, query_.chunks->keys(), run), head,
-      [self = shared_from_this(), node, first = runs.first, run](Completion reply) {
-        const bool has_run = reply.status.ok() && run->has_value();
-        self->take_chunks(node, std::move(reply),
-                          has_run ? std::optional(first + **run) : std::nullopt);
-      });
+  const auto answer = std::make_shared<ChunkAnswer>(runs, question.messages());
+  asked_[node].chunks = answer;
+  for (size_t message = 0; message < question.messages(); ++message) {
+    auto request = std::make_shared<proto::LookupRequest>();
+    request->set_lease_ms(query_.lease_ms);
+    request->set_uncounted(true);
+    std::vector<size_t> keys = question.write(message, runs, lead.keys, request->mutable_chunks());
+    const auto run = std::make_shared<std::optional<uint32_t>>();
+    ClientOp::Head head = head_;
+    head.ns = question.namespace_of(message);
+    head.node = nodes_.slots[node];
+    context_.operations->submit_part(
+        make_chunk_search(std::move(request), lead.ns, std::move(keys), run), head,
+        [self = shared_from_this(), node, answer, message, run](Completion reply) {
+          // Without an answer, the caller searches for the chunks by their keys.
+          answer->take(message, reply.status.ok() ? *run : std::nullopt, std::move(reply.keys));
+          self->take_chunks(node, reply.lease);
+        });
+  }
 }
 
-/// Without an answer, the caller searches for the chunks by their keys.
-void ClusterSearch::take_chunks(uint32_t node, Completion reply, std::optional<size_t> run) {
+void ClusterSearch::take_chunks(uint32_t node, LeaseId lease) {
   Asked& asked = asked_[node];
-  if (over_ || !asked.failure.ok()) return context_.operations->grants().release(reply.lease);
-  asked.awaits_chunks = false;
-  if (reply.lease != kNoLease) asked.leases.push_back(reply.lease);
-  if (run) asked.chunks = {*run, std::move(reply.keys)};
+  if (over_ || !asked.failure.ok()) return context_.operations->grants().release(lease);
+  if (lease != kNoLease) asked.leases.push_back(lease);
   advance();
 }
 
@@ -251,12 +274,21 @@ LinkHealth ClusterSearch::link_to(uint32_t node, const proto::PromptFacts& facts
       static_cast<uint32_t>(LinkHealth::avoided)));
 }
 
+/// The number of pieces if no two parts shared one.
+size_t ClusterSearch::unshared_pieces() const {
+  size_t pieces = 0;
+  for (const SearchPart& part : query_.parts) {
+    pieces += (part.keys.size() + kKeysPerRequestMax - 1) / kKeysPerRequestMax;
+  }
+  return pieces;
+}
+
 /// For an avoided node, from its answer for the first keys. A delay that most nodes have is not
 /// their own, and no other node would do better.
 bool ClusterSearch::hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const {
   uint64_t bytes = 0;
   for (const KeyInfo& info : keys) bytes += info.code == StatusCode::kOk ? info.bytes : 0;
-  if (bytes > 0 && bytes * pieces_.size() <= facts.timely_bytes()) return false;
+  if (bytes > 0 && bytes * unshared_pieces() <= facts.timely_bytes()) return false;
   size_t reachable = 0, avoided = 0;
   for (uint32_t node = 0; node < nodes_.slots.size(); ++node) {
     if (!nodes_.candidates[node].reachable) continue;
@@ -320,14 +352,18 @@ void ClusterSearch::advance() {
 }
 
 void ClusterSearch::ask_first_time(uint32_t node) {
-  const bool likely = nodes_.candidates[node].local || nodes_.slots.size() == 1 ||
+  const Candidate& candidate = nodes_.candidates[node];
+  const bool likely = candidate.local || nodes_.slots.size() == 1 ||
+                      std::ranges::count(query_.probable_holders, candidate.id) > 0 ||
                       lead_->was_named(node) || query_.expects_only ||
                       std::find(expected_.begin(), expected_.end(), node) != expected_.end();
   ask(node, likely ? pieces_.size() : lead_pieces_);
   asked_[node].unlikely = !likely;
-  if (!likely || !query_.chunks) return;
-  const auto earlier = earlier_ ? std::optional<size_t>(earlier_->keys) : std::nullopt;
-  ask_for_chunks(node, query_.chunks->runs_from(earlier));
+  if (!likely || query_.chunks == nullptr) return;
+  const RunRange runs = earlier_
+                            ? query_.chunks->runs_from(earlier_->keys, query_.earlier_prompt_runs)
+                            : query_.chunks->runs_from(0, first_keys_[1]);
+  ask_for_chunks(node, runs);
 }
 
 /// A rank may have stored on another node than the first one did: after a failover, or as a client
@@ -497,11 +533,21 @@ std::optional<uint64_t> ClusterSearch::claim_stamp(uint32_t node) const {
   return found == asked_.end() ? std::nullopt : found->second.claim_stamp;
 }
 
-const ChunkAnswer* ClusterSearch::chunks_of(uint32_t node) const {
+std::optional<std::vector<KeyInfo>> ClusterSearch::chunks_of(uint32_t node, size_t run) const {
   const auto found = asked_.find(node);
-  if (found == asked_.end() || !found->second.chunks) return nullptr;
+  if (found == asked_.end()) return std::nullopt;
   const Asked& asked = found->second;
-  return asked.failure.ok() && !asked.hidden ? &*asked.chunks : nullptr;
+  if (asked.chunks == nullptr || !asked.failure.ok() || asked.hidden) return std::nullopt;
+  return asked.chunks->infos_of(run);
+}
+
+std::vector<uint32_t> ClusterSearch::nodes_behind(size_t runs) const {
+  std::vector<uint32_t> nodes;
+  for (const auto& [node, asked] : asked_) {
+    const bool is_home = earlier_ && earlier_->home == nodes_.candidates[node].id;
+    if (is_home || holds(node, runs - 1)) nodes.push_back(node);
+  }
+  return nodes;
 }
 
 bool ClusterSearch::holds(uint32_t node, size_t key) const {

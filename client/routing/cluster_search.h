@@ -28,15 +28,19 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     bool request = false;
     PromptPlace place{};
     std::vector<uint32_t> avoided_slots{};
+    /// They are asked first, and for all parts, because they may lack only the first part.
+    std::vector<NodeId> probable_holders{};
     /// The caller believes that the keys exist, so any silent node may hold the missing ones.
     bool expects_keys = false;
     bool reads_fill = true;                // false: all nodes count as equally full
-    std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next
+    std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next two
     bool expects_only = false;
+    uint32_t claimed = 0;
     uint16_t earlier_session_epoch = 0;  // NodeSession::epoch() of that turn's home at its time
-    /// For the probable holders. The first part has the prompt's runs.
-    std::optional<ChunkQuestion> chunks{};
-    PrefillTime prefill{};  // of the engine that computes the missing keys; may be unknown
+    /// For the probable holders. The first part has the prompt's runs. May be null.
+    std::shared_ptr<const ChunkQuestion> chunks{};
+    size_t earlier_prompt_runs = 0;  // the engine has probably stored all of them since
+    PrefillTime prefill{};           // of the engine that computes the missing keys; may be unknown
   };
   /// `done` runs once, on a later turn, by `head.deadline`.
   static std::shared_ptr<ClusterSearch> start(const RoutingContext& context,
@@ -63,23 +67,27 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   bool holds(uint32_t node, size_t key) const;
   /// PromptFacts::claim_stamp of the node, for the first part.
   std::optional<uint64_t> claim_stamp(uint32_t node) const;
-  /// The node's answer to Query::chunks. Null: it has given none.
-  const ChunkAnswer* chunks_of(uint32_t node) const;
+  /// As ChunkAnswer::infos_of(), from the node's answer to Query::chunks.
+  std::optional<std::vector<KeyInfo>> chunks_of(uint32_t node, size_t run) const;
+  /// The nodes that may have the chunks behind so many runs, at least one: those that hold the last
+  /// of them, and the home of the earlier turn.
+  std::vector<uint32_t> nodes_behind(size_t runs) const;
   /// One lease for the keys on their holders. The caller must release it.
   LeaseId lease() const { return lease_; }
 
  private:
-  /// Consecutive keys of one part, which fit into one request.
+  /// Consecutive keys in one namespace, which fit into one request. Those of the first part have
+  /// pieces of their own.
   struct Piece {
-    uint32_t part = 0;
-    uint32_t first = 0;  // in the part
+    uint32_t part = 0;   // of its first key
+    uint32_t first = 0;  // in that part
     uint32_t count = 0;
   };
   struct Asked {
     std::vector<KeyInfo> infos;  // of the keys that it was asked for
     NodeAnswer answer;
     std::optional<uint64_t> claim_stamp;
-    std::optional<ChunkAnswer> chunks;
+    std::shared_ptr<ChunkAnswer> chunks;  // to the last question
     std::vector<LeaseId> leases;
     size_t wanted = 0;  // pieces, from the first one on
     size_t sent = 0;
@@ -88,12 +96,14 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     Nanos since{0};
     Nanos patience{0};
     bool unlikely = false;  // nothing says that it has keys
-    bool asked_for_chunks = false, awaits_chunks = false;
-    bool overdue = false;  // it holds up no round any more, only the end of the search
-    bool hidden = false;   // its keys count as missing
+    bool overdue = false;   // it holds up no round any more, only the end of the search
+    bool hidden = false;    // its keys count as missing
     Status failure;
-    bool waits() const { return failure.ok() && (answered < wanted || awaits_chunks); }
+    bool awaits_chunks() const { return chunks != nullptr && chunks->is_awaited(); }
+    bool waits() const { return failure.ok() && (answered < wanted || awaits_chunks()); }
   };
+  void add_pieces(uint32_t part);
+  std::vector<ChunkKey> keys_of(const Piece& piece) const;
   void begin();
   std::optional<EarlierTurn> earlier_turn() const;
   PromptSearch::Options expectations();
@@ -101,9 +111,10 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   void send_more(uint32_t node);
   void take(uint32_t node, const Piece& piece, Completion reply, const proto::PromptFacts& facts);
   void ask_holder(uint32_t node);
-  void ask_for_chunks(uint32_t node, ChunkQuestion::Runs runs);
-  void take_chunks(uint32_t node, Completion reply, std::optional<size_t> run);
+  void ask_for_chunks(uint32_t node, RunRange runs);
+  void take_chunks(uint32_t node, LeaseId lease);
   LinkHealth link_to(uint32_t node, const proto::PromptFacts& facts) const;
+  size_t unshared_pieces() const;
   bool hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const;
   void add_facts(const Piece& piece, const proto::PromptFacts& facts, Asked* asked) const;
   void advance();

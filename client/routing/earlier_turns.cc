@@ -16,14 +16,15 @@ size_t chunks_in_runs(const EarlierTurns::Prompt& prompt) {
 void EarlierTurns::add(const Prompt& prompt, const Turn& turn) {
   if (chunks_in_runs(prompt) == 0) return;
   Entry& entry = by_last_run_.use(hash_of_end(prompt, chunks_in_runs(prompt)));
-  entry = {turn, prompt.chunks, hash_of_end(prompt, prompt.chunks)};
+  entry = {turn, hash_of_end(prompt, prompt.chunks)};
+  entry.turn.chunks = prompt.chunks;
 }
 
 std::optional<EarlierTurns::Turn> EarlierTurns::find(const Prompt& prompt) const {
   for (size_t end = chunks_in_runs(prompt); end > 0; end -= prompt.run_chunks) {
     const Entry* const entry = by_last_run_.find(hash_of_end(prompt, end));
-    if (entry == nullptr || entry->chunks > prompt.chunks) continue;
-    if (entry->last_chunk == hash_of_end(prompt, entry->chunks)) return entry->turn;
+    if (entry == nullptr || entry->turn.chunks > prompt.chunks) continue;
+    if (entry->last_chunk == hash_of_end(prompt, entry->turn.chunks)) return entry->turn;
   }
   return std::nullopt;
 }

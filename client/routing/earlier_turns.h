@@ -26,6 +26,7 @@ class EarlierTurns {
     /// The first chunks that the home must have if the conversation is still there: those that it
     /// had then, or else all. The engine may have dropped the request before it saved.
     size_t stored_chunks = 0;
+    size_t chunks = 0;  // of the prompt; add() sets it
   };
 
   /// Replaces an earlier prompt that ends in the same run. Ignores a prompt without a whole run.
@@ -36,7 +37,6 @@ class EarlierTurns {
  private:
   struct Entry {
     Turn turn;
-    size_t chunks = 0;
     uint64_t last_chunk = 0;  // the hash of its key
   };
   static constexpr size_t kTurnsKept = size_t{1} << 13;

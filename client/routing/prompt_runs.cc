@@ -4,14 +4,6 @@
 #include <utility>
 
 namespace terrace {
-namespace {
-
-SearchPart without_keys(const SearchPart& part) {
-  SearchPart empty{part.ns, {}, part.trailing, part.block_tokens, part.whole_bytes};
-  empty.first = part.first;
-  return empty;
-}
-}  // namespace
 
 PromptRuns::PromptRuns(std::vector<SearchPart> parts) : parts_(std::move(parts)) {
   size_t keys = 0, runs = SIZE_MAX;
@@ -21,6 +13,19 @@ PromptRuns::PromptRuns(std::vector<SearchPart> parts) : parts_(std::move(parts))
   }
   infos_.resize(keys);
   stored_.assign(runs == SIZE_MAX ? 0 : runs, true);
+}
+
+RunGrid PromptRuns::grid() const {
+  const SearchPart& lead = parts_[0];
+  if (run_chunks(0) == 0) return {lead.keys.size(), lead.block_tokens, lead.block_tokens};
+  return {stored_.size(), run_chunks(0) * lead.block_tokens, lead.block_tokens};
+}
+
+size_t PromptRuns::prefix_tokens(size_t held_tokens) const {
+  const SearchPart& lead = parts_[0];
+  size_t end = std::clamp(held_tokens / lead.block_tokens, lead.claimed, lead.keys.size());
+  while (end < lead.keys.size() && infos_[end].code == StatusCode::kOk) ++end;
+  return end * lead.block_tokens;
 }
 
 std::optional<ChunkKey> PromptRuns::key_at(size_t part, size_t index) {
@@ -44,7 +49,7 @@ std::vector<SearchPart> PromptRuns::next_search() {
   } else if (searches_ == 2) {
     const size_t claimed = run_chunks(0) == 0 ? 0 : parts_[0].claimed / run_chunks(0);
     parts = ask_for_chunks(claimed, std::min(std::max(depth(), claimed) + 1, stored_.size()));
-  } else if (complete(asked_runs_ - 1)) {
+  } else if (asked_runs_ > 0 && complete(asked_runs_ - 1)) {
     parts = ask_for_chunks(asked_runs_, stored_.size());
   }
   std::erase_if(parts, [](const SearchPart& part) { return part.keys.empty(); });
@@ -64,7 +69,7 @@ std::vector<SearchPart> PromptRuns::ask_for_runs() {
       parts.back().next = key_at(p, in_runs);
       asked_.push_back({first_keys_[p], stored_.size(), each});
     }
-    add_chunks(p, in_runs, part.keys.size() - in_runs, &parts.emplace_back(without_keys(part)));
+    add_chunks(p, in_runs, part.keys.size() - in_runs, &parts.emplace_back(part.without_keys()));
     parts.back().tail = in_runs > 0;
   }
   return parts;
@@ -74,7 +79,7 @@ std::vector<SearchPart> PromptRuns::ask_for_chunks(size_t first_run, size_t end_
   asked_runs_ = end_run;
   std::vector<SearchPart> parts;
   for (size_t p = 0; p < parts_.size(); ++p) {
-    parts.push_back(without_keys(parts_[p]));
+    parts.push_back(parts_[p].without_keys());
     for (size_t run = first_run; run < end_run; ++run) {
       if (!stored_[run]) add_chunks(p, run * run_chunks(p), run_chunks(p), &parts.back());
     }
@@ -136,7 +141,7 @@ bool PromptRuns::has_chunk_behind(size_t runs) const {
 
 std::optional<SearchPart> PromptRuns::stored_tail() const {
   if (!has_chunk_behind(stored_.size())) return std::nullopt;
-  SearchPart tail = without_keys(parts_[0]);
+  SearchPart tail = parts_[0].without_keys();
   const auto keys = std::span(parts_[0].keys).subspan(stored_.size() * run_chunks(0));
   tail.keys.assign(keys.begin(), keys.end());
   return tail;

@@ -19,6 +19,7 @@ class PromptRuns {
   /// `parts` have chunks, and no cold parts. Run i has the same tokens in all of them.
   explicit PromptRuns(std::vector<SearchPart> parts);
   const std::vector<SearchPart>& parts() const { return parts_; }
+  RunGrid grid() const;
   /// Derives the key if that is still to do. Nullopt: the part has fewer keys.
   std::optional<ChunkKey> key_at(size_t part, size_t index);
 
@@ -31,6 +32,9 @@ class PromptRuns {
 
   /// For each chunk, part after part. A chunk in a run has its share of the run's bytes.
   const std::vector<KeyInfo>& infos() const { return infos_; }
+  /// The tokens before the first part's first missing chunk, if the engine has its claimed chunks
+  /// and the first `held_tokens`. That part has block_tokens.
+  size_t prefix_tokens(size_t held_tokens) const;
   /// As Completion::runs. A run counts only if all parts with runs have it.
   const std::vector<bool>& stored() const { return stored_; }
   /// Whether single chunks stand in for a whole run. Engines do not store these again.

@@ -2,13 +2,16 @@
 
 #include <algorithm>
 #include <bit>
+#include <iterator>
 #include <map>
 #include <utility>
 
 #include "base/limits.h"
 #include "base/prefix_rule.h"
+#include "client/routing/checkpoint_parts.h"
 #include "client/routing/chunk_infos.h"
 #include "client/routing/cluster_search.h"
+#include "client/routing/prefix_copies.h"
 #include "client/routing/prompt_runs.h"
 #include "cluster/placement.h"
 #include "proto/data.pb.h"
@@ -54,9 +57,8 @@ void name_holders(const Searches& searches, PromptPlace* place) {
 }
 
 /// Cuts the ends of the parts if the prompt's `names` do not fit into one message.
-void add_names(std::span<const SearchPart> parts, size_t names, proto::PromptUsed* message,
-               std::vector<NamespaceId>* namespaces) {
-  const SearchPart& lead = parts[0];
+void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t names,
+               proto::PromptUsed* message, std::vector<NamespaceId>* namespaces) {
   const size_t blocks =
       std::clamp<size_t>(lead.keys.size() * kNamesPerPromptMax / names, 1, lead.keys.size());
   for (const SearchPart& part : parts) {
@@ -73,23 +75,56 @@ void add_names(std::span<const SearchPart> parts, size_t names, proto::PromptUse
   }
 }
 
+/// Those with checkpoints come last.
+std::span<const SearchPart> without_checkpoints(std::span<const SearchPart> parts) {
+  return {parts.begin(), std::ranges::find_if(parts, &SearchPart::has_checkpoints)};
+}
+
+size_t count_keys(std::span<const SearchPart> parts) {
+  size_t keys = 0;
+  for (const SearchPart& part : parts) keys += part.keys.size();
+  return keys;
+}
+
 class RoutedLookup final : public RoutedOp {
  public:
-  RoutedLookup(std::vector<SearchPart> parts, PromptOptions options, bool match)
-      : runs_(std::move(parts)), options_(std::move(options)), match_(match) {}
+  RoutedLookup(std::vector<SearchPart> parts, std::vector<SearchPart> checkpoints,
+               PromptOptions options, bool match)
+      : runs_(std::move(parts)),
+        checkpoints_(std::move(checkpoints), runs_.grid()),
+        options_(std::move(options)),
+        match_(match) {}
   void cancel(const Status& why) override {
     status_.update(why);
     (tail_search_ != nullptr ? tail_search_ : searches_.back())->cancel(why);
   }
 
  private:
-  void on_start() override { search_for(runs_.next_search()); }
+  void on_start() override { search_for(next_search()); }
 
-  /// Ranks that look up separately remember different turns, and must still choose the same home.
+  /// Where the first part's stored prefix ends, as far as the searches have shown. 0 for a prompt
+  /// without checkpoints.
+  size_t hit_tokens() const {
+    return checkpoints_.parts().empty() ? 0 : runs_.prefix_tokens(checkpoints_.first_token());
+  }
+
+  /// The run whose checkpoints the next search needs. The first search has those at the end.
+  size_t run_of_checkpoints() const {
+    const RunGrid grid = runs_.grid();
+    if (searches_.empty() || checkpoints_.parts().empty()) return grid.runs;
+    return std::min(hit_tokens() / grid.run_tokens, grid.runs);
+  }
+
+  /// Without the cold parts. Empty: the lookup is over.
+  std::vector<SearchPart> next_search() {
+    std::vector<SearchPart> parts = runs_.next_search();
+    std::ranges::move(checkpoints_.ask_for(run_of_checkpoints()), std::back_inserter(parts));
+    return parts;
+  }
+
   bool remembers_turns() const {
     const SearchPart& lead = runs_.parts()[0];
-    return options_.seed == 0 && lead.block_tokens > 0 && lead.trailing == 0 &&
-           !context().nodes->only_slot();
+    return lead.block_tokens > 0 && lead.trailing == 0 && !context().nodes->only_slot();
   }
 
   EarlierTurns::Prompt prompt() {
@@ -105,6 +140,7 @@ class RoutedLookup final : public RoutedOp {
     if (keys == 0) return;
     query->earlier = EarlierTurn{turn->home, keys};
     query->earlier_session_epoch = turn->session_epoch;
+    query->earlier_prompt_runs = turn->chunks / lead_chunks();
   }
 
   /// As EarlierTurns::Turn::stored_chunks.
@@ -117,13 +153,24 @@ class RoutedLookup final : public RoutedOp {
   }
 
   /// The first search has found the runs of one conversation. Their holders have its chunks too.
-  bool found_conversation() const {
-    return lead_chunks() > 1 && searches_.front()->lead().found_conversation();
+  bool found_conversation() const { return searches_.front()->lead().found_conversation(); }
+
+  std::vector<NodeId> holders_of_checkpoints() const {
+    const ClusterSearch& search = *searches_.front();
+    const size_t runs = std::min<size_t>(run_of_checkpoints(), search.lead().depth());
+    std::vector<NodeId> holders;
+    if (runs == 0) return holders;
+    for (const uint32_t node : search.nodes_behind(runs)) {
+      holders.push_back(search.nodes().candidates[node].id);
+    }
+    return holders;
   }
 
   /// Later searches begin at the holders that are known, and skip the nodes that have failed.
   ClusterSearch::Query query_for(std::vector<SearchPart> parts) {
-    ClusterSearch::Query query{std::move(parts), 0, !options_.uncounted, options_.place};
+    // The nodes would take checkpoints for the beginning of a prompt.
+    const bool is_request = !options_.uncounted && !parts[0].has_checkpoints();
+    ClusterSearch::Query query{std::move(parts), 0, is_request, options_.place};
     // Ranks that look up separately see different fills, and must still choose the same home.
     query.reads_fill = options_.seed == 0;
     // The library's own lookups ask for objects that no engine computes instead.
@@ -132,11 +179,13 @@ class RoutedLookup final : public RoutedOp {
     }
     if (searches_.empty()) {
       add_earlier_turn(&query);
-      query.chunks = ChunkQuestion::of(runs_.parts());
+      query.claimed = static_cast<uint32_t>(runs_.parts()[0].claimed / lead_chunks());
+      query.chunks = ChunkQuestion::of(runs_.parts(), checkpoints_.parts(), runs_.grid());
       return query;
     }
     name_holders(searches_, &query.place);
     query.expects_only = found_conversation();
+    if (query.parts.back().has_checkpoints()) query.probable_holders = holders_of_checkpoints();
     const NodeList& nodes = searches_.back()->nodes();
     for (size_t node = 0; node < nodes.slots.size(); ++node) {
       if (!nodes.candidates[node].reachable) query.avoided_slots.push_back(nodes.slots[node]);
@@ -151,13 +200,17 @@ class RoutedLookup final : public RoutedOp {
                                              [this](ClusterSearch* search) { searched(*search); }));
   }
 
-  void searched(const ClusterSearch& search) {
-    const ChunkInfos chunks = chunk_infos(search.parts(), search.infos(), options_.form);
+  void take(const ChunkInfos& chunks) {
     operations().counters()->cold_missing.add(chunks.cold_missing);
     runs_.take(chunks.infos);
+    checkpoints_.take(chunks.infos);
+  }
+
+  void searched(const ClusterSearch& search) {
+    take(chunk_infos(search.parts(), search.infos(), options_.form));
     status_.update(search.status());
     if (!status_.ok() || operations().loop()->now() >= head().deadline) return conclude();
-    std::vector<SearchPart> next = runs_.next_search();
+    std::vector<SearchPart> next = next_search();
     if (!next.empty() && !take_answered_chunks(next)) return search_for(std::move(next));
     std::optional<SearchPart> tail = runs_.stored_tail();
     if (!tail || search.nodes().slots.size() == 1 || found_conversation()) return conclude();
@@ -166,27 +219,60 @@ class RoutedLookup final : public RoutedOp {
                                         [this](ClusterSearch*) { conclude(); });
   }
 
-  /// Takes the result of the second search from the first one, if the conversation's holder has
-  /// given it already. A run that has all its chunks is no end of a turn, and needs the search.
-  bool take_answered_chunks(std::span<const SearchPart> parts) {
+  /// The run whose chunks the second search asks for. Nullopt: it has those of several runs.
+  std::optional<size_t> only_run_asked() const {
+    if (searches_.size() > 1) return std::nullopt;
+    if (checkpoints_.parts().empty()) return runs_.only_run_asked();
+    const size_t run = run_of_checkpoints();
+    const bool is_only = runs_.stored().empty() || runs_.only_run_asked() == run;
+    return is_only ? std::optional(run) : std::nullopt;
+  }
+
+  /// Takes the result of the second search from the first one, if the holder of the last stored run
+  /// has given it already.
+  bool take_answered_chunks(const std::vector<SearchPart>& asked) {
     const ClusterSearch& search = *searches_.front();
-    const std::optional<size_t> run = runs_.only_run_asked();
+    const std::optional<size_t> run = only_run_asked();
     const bool is_alone = search.nodes().slots.size() == 1;
-    if (!run || !(is_alone || (*run > 0 && found_conversation()))) return false;
+    if (!run || (*run == 0 && !is_alone)) return false;
     const uint32_t holder = is_alone ? 0 : search.holders()[*run - 1];
-    const ChunkAnswer* const answer = search.chunks_of(holder);
-    if (answer == nullptr || answer->run != *run) return false;
-    const auto is_found = [](const KeyInfo& info) { return info.code == StatusCode::kOk; };
-    if (std::ranges::all_of(answer->infos, is_found)) return false;
-    auto info = answer->infos.begin();
+    const std::optional<std::vector<KeyInfo>> answer = search.chunks_of(holder, *run);
+    const std::vector<SearchPart> parts = with_cold_parts(asked, options_.form);
+    if (!answer || answer->size() != count_keys(parts)) return false;
+
+    const ChunkInfos chunks = chunk_infos(parts, *answer, options_.form);
+    const auto single = std::span(chunks.infos).first(count_keys(without_checkpoints(asked)));
+    const auto found = std::ranges::count(single, StatusCode::kOk, &KeyInfo::code);
+    // A run that has all its chunks is no end of a turn.
+    if (found > 0 && found == std::ssize(single)) return false;
+    if (!is_alone && !found_conversation()) {
+      // Single chunks behind a shared prefix choose the home, so the nodes must report their forks.
+      if (found > 0 && search.lead().found_shared_prefix()) return false;
+      if (!all_nodes_agree(*run, *answer)) return false;
+    }
+    remember_holder(parts, *answer, search.nodes().slots[holder]);
+    take(chunks);
+    return true;
+  }
+
+  /// The home of a conversation gets a copy of its shared prefix. So nodes that lack the run before
+  /// this one hardly have its chunks.
+  bool all_nodes_agree(size_t run, std::span<const KeyInfo> answer) const {
+    const ClusterSearch& search = *searches_.front();
+    return std::ranges::all_of(search.nodes_behind(run), [&](uint32_t node) {
+      const std::optional<std::vector<KeyInfo>> its = search.chunks_of(node, run);
+      return its && std::ranges::equal(*its, answer, {}, &KeyInfo::code, &KeyInfo::code);
+    });
+  }
+
+  void remember_holder(std::span<const SearchPart> parts, std::span<const KeyInfo> infos,
+                       uint32_t holder_slot) {
+    auto info = infos.begin();
     for (const SearchPart& part : parts) {
       std::vector<uint32_t> slots(part.keys.size());
-      for (uint32_t& slot : slots)
-        slot = is_found(*info++) ? search.nodes().slots[holder] : kNoSlot;
+      for (uint32_t& slot : slots) slot = (info++)->code == StatusCode::kOk ? holder_slot : kNoSlot;
       context().places->set_holders(part.keys, slots);
     }
-    runs_.take(answer->infos);
-    return true;
   }
 
   /// Of the chunks of the prompt's first part.
@@ -201,8 +287,10 @@ class RoutedLookup final : public RoutedOp {
   std::optional<uint32_t> home_by_chunks(const ChunkKey& seed) const {
     Searches later(searches_.begin() + 1, searches_.end());
     if (tail_search_ != nullptr) later.push_back(tail_search_);
-    std::erase_if(
-        later, [](const auto& each) { return !each->status().ok() || each->lead().depth() == 0; });
+    std::erase_if(later, [](const auto& each) {
+      return !each->status().ok() || each->lead().depth() == 0 ||
+             each->parts()[0].has_checkpoints();
+    });
     if (later.empty() || !runs_.ends_in_chunks()) return std::nullopt;
     const ClusterSearch& last = *later.back();
     const std::vector<Candidate>& nodes = last.nodes().candidates;
@@ -231,9 +319,11 @@ class RoutedLookup final : public RoutedOp {
                       [](const KeyInfo& info) { return info.code == StatusCode::kNotFound; })));
     name_holders(searches_, &out.place);
     if (match_) chunks.usable = out.longest;
+    chunks.bytes_saved += checkpoints_.bytes_saved(hit_tokens());
     // The library's own lookups ask for sizes. Their keys are no prompt.
     if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out);
     out.keys = merge_shards(runs_.parts(), std::move(out.keys));
+    out.keys.insert(out.keys.end(), checkpoints_.infos().begin(), checkpoints_.infos().end());
     finish(std::move(out));
   }
 
@@ -265,8 +355,9 @@ class RoutedLookup final : public RoutedOp {
     if (lead.block_tokens == 0) {
       if (options_.uncounted) return;
       const uint32_t holder = search.holders()[0];
-      return report(
-          search, holder != ClusterSearch::kNoNode ? holder : nodes.owner_of(lead.keys[0]), chunks);
+      return report(search,
+                    holder != ClusterSearch::kNoNode ? holder : nodes.owner_of(lead.keys[0]),
+                    chunks, {});
     }
     const ChunkKey seed = options_.seed != 0 ? key_of_seed(options_.seed)
                                              : *runs_.key_at(0, runs_.parts()[0].keys.size() - 1);
@@ -283,43 +374,37 @@ class RoutedLookup final : public RoutedOp {
       operations().send_holder_hint(lead.ns, nodes.slots[hint.owner],
                                     {&lead.keys[hint.position], 1}, home_id);
     }
-    if (options_.uncounted) return;
-    if (remembers_turns()) {
+    // Of the ranks that look up separately, only the first one counts the request.
+    if (remembers_turns() && (!options_.uncounted || options_.seed != 0)) {
       const NodeSession& session = operations().links().session(nodes.slots[*plan.home]);
       context().turns->add(prompt(), {home_id, session.epoch(), lasting_chunks(*plan.home)});
     }
-    report(search, *plan.home, chunks);
-    if (!context().copy) return;
-    for (const PrefixCopy& copy : plan.copies) ask_for(search, copy);
-    for (const auto& single : lasting().subspan(1)) {
-      const auto home = index_of(single->nodes().candidates, home_id);
-      if (home && single->status().ok()) ask_for(*single, {*home, single->lead().prefix()});
-    }
+    if (options_.uncounted) return;
+    const auto checkpoints = with_cold_parts(checkpoints_.used(hit_tokens()), options_.form);
+    report(search, *plan.home, chunks, checkpoints);
+    if (context().copy) copy_prefix(plan, home_id, checkpoints);
   }
 
-  void ask_for(const ClusterSearch& search, const PrefixCopy& copy) {
-    const std::vector<Candidate>& nodes = search.nodes().candidates;
-    for (size_t p = 0; p < search.parts().size(); ++p) {
-      const SearchPart& part = search.parts()[p];
-      std::vector<CopyJob> jobs;  // in the order of the prompt
-      for (size_t i = 0, end = part.keys_for(search.parts()[0], copy.blocks); i < end; ++i) {
-        const size_t key = search.first_key(p) + i;
-        const uint32_t from = search.holders()[key];
-        if (!search.holds(from, key) || search.holds(copy.to, key)) continue;
-        auto job = std::find_if(jobs.begin(), jobs.end(),
-                                [&](const CopyJob& each) { return each.from == nodes[from].id; });
-        if (job == jobs.end()) {
-          job = jobs.insert(
-              job, {part.ns, {}, nodes[from].id, nodes[copy.to].id, nodes[from].takes_puts});
-        }
-        job->keys.push_back(part.keys[i]);
-      }
+  void copy_prefix(const PromptPlan& plan, NodeId home_id,
+                   std::span<const SearchPart> checkpoints) {
+    const auto start = [this](std::vector<CopyJob> jobs) {
       for (CopyJob& job : jobs) context().copy(std::move(job));
+    };
+    const ClusterSearch& search = *searches_.front();
+    for (const PrefixCopy& copy : plan.copies) {
+      start(prefix_copies(search, copy));
+      start(checkpoint_copies(search, copy, checkpoints, *context().places));
+    }
+    for (const auto& single : lasting().subspan(1)) {
+      const auto home = index_of(single->nodes().candidates, home_id);
+      if (!home || !single->status().ok()) continue;
+      start(prefix_copies(*single, {*home, single->lead().prefix()}));
     }
   }
 
   /// Tells the node about the request, so that it learns from it and counts it.
-  void report(const ClusterSearch& search, uint32_t node, const ChunkInfos& chunks) {
+  void report(const ClusterSearch& search, uint32_t node, const ChunkInfos& chunks,
+              std::span<const SearchPart> checkpoints) {
     const uint32_t slot = search.nodes().slots[node];
     const SearchPart& lead = search.parts()[0];
     const NodeSession& session = operations().links().session(slot);
@@ -329,11 +414,14 @@ class RoutedLookup final : public RoutedOp {
           std::span(lead.keys).first(std::min<size_t>(lead.keys.size(), kKeysPerRequestMax))));
       return operations().send_hint(lead.ns, slot, MessageKind::lookup_request, &counted);
     }
-    size_t names = 0;
-    for (const auto& each : lasting()) names += each->infos().size();
+    size_t names = count_keys(checkpoints);
+    for (const auto& each : lasting()) names += count_keys(without_checkpoints(each->parts()));
     proto::PromptUsed message;
     std::vector<NamespaceId> namespaces;
-    for (const auto& each : lasting()) add_names(each->parts(), names, &message, &namespaces);
+    for (const auto& each : lasting()) {
+      add_names(each->parts()[0], without_checkpoints(each->parts()), names, &message, &namespaces);
+    }
+    add_names(lead, checkpoints, names, &message, &namespaces);
     const size_t blocks = message.parts(0).names().size() / kNameBytes;
     const uint32_t run_chunks = lead_chunks();
     message.set_usable(chunks.usable / run_chunks);
@@ -367,6 +455,7 @@ class RoutedLookup final : public RoutedOp {
   }
 
   PromptRuns runs_;
+  CheckpointParts checkpoints_;
   const PromptOptions options_;
   const bool match_;
   Searches searches_;
@@ -377,6 +466,10 @@ class RoutedLookup final : public RoutedOp {
 
 std::shared_ptr<RoutedOp> make_routed_lookup(std::vector<SearchPart> parts,
                                              const PromptOptions& options, SearchKind kind) {
-  return std::make_shared<RoutedLookup>(std::move(parts), options, kind == SearchKind::match);
+  const auto first = std::ranges::find_if(parts, &SearchPart::has_checkpoints);
+  std::vector<SearchPart> checkpoints(first, parts.end());
+  parts.erase(first, parts.end());
+  return std::make_shared<RoutedLookup>(std::move(parts), std::move(checkpoints), options,
+                                        kind == SearchKind::match);
 }
 }  // namespace terrace

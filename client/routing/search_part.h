@@ -38,8 +38,35 @@ struct SearchPart {
   std::optional<KeyNames> named{};
   bool further_shard = false;  // it has the same blocks as the part before
   size_t claimed = 0;          // as in NamedPart; at most all its keys
+  /// As in NamedPart. If it is set, checkpoint_parts.h chooses the `keys` of each search.
+  uint32_t checkpoint_blocks = 0;
 
+  bool has_checkpoints() const { return checkpoint_blocks > 0; }
+  bool has_blocks() const { return !keys.empty() || has_checkpoints(); }
+  /// The same namespace and position, for other keys. It has no names and no runs.
+  SearchPart without_keys() const;
   /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
   size_t keys_for(const SearchPart& lead, size_t blocks) const;
 };
+
+/// Indices of a part's names.
+struct BlockRange {
+  size_t first = 0, end = 0;
+  size_t size() const { return end - first; }
+};
+
+/// The runs of a prompt's first part. If it has no namespace of runs, each chunk counts as one.
+struct RunGrid {
+  size_t runs = 0;  // whole ones
+  size_t run_tokens = 0;
+  size_t block_tokens = 0;
+
+  /// The blocks of a named part that decide a hit which ends in this run, or at its beginning.
+  /// These are the run's single chunks, or the windows and states of such a hit. Run number `runs`
+  /// is the rest of the prompt.
+  BlockRange blocks_for(const SearchPart& part, size_t run) const;
+};
+
+/// For a part with checkpoints: those of hits that end after `first` to `last` tokens.
+BlockRange checkpoints_between(const SearchPart& part, size_t first, size_t last);
 }  // namespace terrace

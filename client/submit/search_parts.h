@@ -15,4 +15,7 @@ std::vector<SearchPart> search_parts(std::span<const PromptPart> parts);
 StatusOr<std::vector<SearchPart>> search_parts(const OpenedNamespaces& namespaces,
                                                std::string_view tenant,
                                                std::vector<NamedPart> parts);
+/// kInvalidArgument: the parts break a rule of NamedPart::checkpoint_blocks. They have blocks, and
+/// their block_tokens.
+Status check_checkpoint_parts(std::span<const SearchPart> parts);
 }  // namespace terrace

@@ -144,13 +144,14 @@ StatusOr<OpId> Submitter::submit_search(std::vector<SearchPart> parts, const Pro
   for (SearchPart& part : parts) {
     TERRACE_ASSIGN_OR_RETURN(const Info info, tables_.namespaces.find(part.ns));
     part.block_tokens = info->tokens_per_chunk;
-    if (kind != SearchKind::prompt || part.keys.empty()) continue;
+    if (kind != SearchKind::prompt || !part.has_blocks()) continue;
     if (part.trailing == 0) part.runs = tables_.namespaces.runs_of(part.ns);
     if (info->codec == nullptr) continue;
     part.whole_bytes = info->codec->chunk_bytes();
     ++coded;
   }
-  std::erase_if(parts, [](const SearchPart& part) { return part.keys.empty(); });
+  std::erase_if(parts, [](const SearchPart& part) { return !part.has_blocks(); });
+  TERRACE_RETURN_IF_ERROR(check_checkpoint_parts(parts));
   TERRACE_RETURN_IF_ERROR(check_count("lookup_prompt, parts with coded ones counted twice",
                                       parts.size() + coded, kPromptPartsMax));
   return submit_routed(make_routed_lookup(std::move(parts), options, kind), first, options);

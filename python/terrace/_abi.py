@@ -424,6 +424,7 @@ class NamedPart(Structure):
         ("trailing", c_uint32),
         ("first", c_uint32),
         ("claimed", c_uint32),
+        ("checkpoint_blocks", c_uint32),
     ]
 
 

@@ -79,6 +79,10 @@ class NamedPart:
     trailing: int = 0  # a prefix needs only its last so many blocks; 0: all
     first: int = 0  # the prompt's blocks before these; only with `trailing`
     claimed: int = 0  # its first blocks, which the engine holds under Namespace.claim()
+    # Not 0: the part has windows or states, and the lookup asks only for the blocks that a hit may
+    # need. These include so many blocks before the end of the first part's stored prefix, and the
+    # last so many. Other blocks may count as missing. Such parts need `trailing`, and come last.
+    checkpoint_blocks: int = 0
 
 
 @dataclass(frozen=True)
@@ -105,14 +109,8 @@ class NamedBlocks:
 
 def pack_parts(parts: Sequence[NamedPart]) -> Any:
     """An array of pointers that keeps alive what it points to."""
-    for part in parts:
-        _check_numbers(trailing=part.trailing, first=part.first, claimed=part.claimed)
-    size = ctypes.sizeof(_abi.NamedPart)
-    packed = [
-        _abi.NamedPart(size, _names(part), part.trailing, part.first, part.claimed)
-        for part in parts
-    ]
-    return (ctypes.POINTER(_abi.NamedPart) * len(packed))(*map(ctypes.pointer, packed))
+    packed = map(ctypes.pointer, map(_part, parts))
+    return (ctypes.POINTER(_abi.NamedPart) * len(parts))(*packed)
 
 
 def pack_batches(batches: Sequence[NamedBlocks]) -> Any:
@@ -133,6 +131,15 @@ def pack_place(place: Place | None) -> _abi.Place:
     if not isinstance(place, bytes) or len(place) != ctypes.sizeof(_abi.Place):
         raise ValueError(f"place is {place!r:.80}; it must be the Result.place of a lookup")
     return _abi.Place.from_buffer_copy(place)
+
+
+def _part(part: NamedPart) -> _abi.NamedPart:
+    numbers = {
+        "trailing": part.trailing, "first": part.first, "claimed": part.claimed,
+        "checkpoint_blocks": part.checkpoint_blocks,
+    }  # fmt: skip
+    _check_numbers(**numbers)
+    return _abi.NamedPart(ctypes.sizeof(_abi.NamedPart), _names(part), **numbers)
 
 
 def _batch(batch: NamedBlocks) -> _abi.NamedBlocks:

@@ -1,14 +1,16 @@
-"""Makes the calls of an adapter for a dense model, with tiny blocks and without a model. It reads
-one call from each line of its input, and prints the result. Both are JSON.
+"""Makes the calls of an adapter with tiny blocks and without a model. It reads one call from each
+line of its input, and prints the result. Both are JSON.
 
 Usage: fleet_engine.py OPTIONS_AS_JSON"""
 
 import ctypes
 import hashlib
+import itertools
 import json
 import logging
 import sys
 import time
+import zlib
 from collections.abc import Sequence
 from typing import Any
 
@@ -21,9 +23,11 @@ from terrace.engines.core.search.rules import GroupRule, ResumeRule
 from terrace.engines.core.search.stored import Stored
 
 BLOCK_TOKENS = 64
-RUN_BLOCKS = 4
 PROMPT_BLOCKS_MAX = 1024
 RING_BYTES = 16 << 20
+SYSTEM_PROMPT_BLOCKS = 22
+# The blocks of a run, and the last blocks that a prefix needs of each further KV cache group.
+MODELS = {"dense": (4, ()), "window": (4, (16, 16, 16)), "state": (1, (1, 1))}
 
 
 def prefix_of(codes: Sequence[int]) -> int:
@@ -31,7 +35,10 @@ def prefix_of(codes: Sequence[int]) -> int:
 
 
 def names_of(conversation: int, blocks: int) -> list[bytes]:
-    return [b"%d.%d" % (conversation, block) for block in range(blocks)]
+    """Conversations with negative numbers share a system prompt."""
+    shared = SYSTEM_PROMPT_BLOCKS if conversation < 0 else 0
+    owners = (b"system" if block < shared else b"%d" % conversation for block in range(blocks))
+    return [b"%s.%d" % (owner, block) for block, owner in enumerate(owners)]
 
 
 def ignore(_: int) -> None:
@@ -42,23 +49,34 @@ class Calls:
     """A prompt is the first blocks of a numbered conversation."""
 
     def __init__(
-        self, block_bytes: int = 256, shards: int = 2, deadline: float = 30, **options: Any
-    ) -> None:
+        self, block_bytes: int = 256, shards: int = 2, deadline: float = 30, model: str = "dense",
+        is_rank: bool = False, **options: Any,
+    ) -> None:  # fmt: skip
+        """`is_rank`: it looks up as one of several ranks does."""
+        self._is_rank = is_rank
+        self._run_blocks, windows = MODELS[model]
         self._block_bytes, self._deadline = block_bytes, deadline
         rings = {"load_ring_bytes": RING_BYTES, "save_ring_bytes": RING_BYTES}
         self._client = terrace.Client(device="cpu", **rings, **{"node_patience": 10} | options)
-        layers = [terrace.Layer.opaque(block_bytes // BLOCK_TOKENS)]
-        model = terrace.Fingerprint("any", tokens_per_chunk=BLOCK_TOKENS, layers=layers)
-        namespace = self._client.namespace("model", model)
-        namespace.open_runs(RUN_BLOCKS)
         pool_type = ctypes.c_char * (PROMPT_BLOCKS_MAX * block_bytes)
         self._pools = [pool_type() for _ in range(shards)]
-        self._shards = terrace.Shards(
-            [terrace.Shard(namespace, bytes([i]), self._pool(i)) for i in range(shards)]
-        )
-        suffixes = tuple(shard.suffix for shard in self._shards.shards)
-        rule = GroupRule(0, BLOCK_TOKENS, full=True)
-        self._group = GroupNamespace(rule, suffixes, namespace, block_bytes, shards, RUN_BLOCKS)
+        self._groups = [self._open(model, GroupRule(0, BLOCK_TOKENS, full=True), self._run_blocks)]
+        for group, trailing in enumerate(windows, 1):
+            self._groups.append(self._open(model, GroupRule(group, BLOCK_TOKENS, trailing), 1))
+        self._shards, *self._window_shards = map(self._with_pools, self._groups)
+
+    def _open(self, model: str, rule: GroupRule, run_blocks: int) -> GroupNamespace:
+        layers = [terrace.Layer.opaque(self._block_bytes // BLOCK_TOKENS)]
+        fingerprint = terrace.Fingerprint(model, tokens_per_chunk=BLOCK_TOKENS, layers=layers)
+        namespace = self._client.namespace(f"{model}-{rule.group}", fingerprint)
+        if run_blocks > 1:
+            namespace.open_runs(run_blocks)
+        shards = tuple(bytes([shard]) for shard in range(len(self._pools)))
+        return GroupNamespace(rule, shards, namespace, self._block_bytes, len(shards), run_blocks)
+
+    def _with_pools(self, group: GroupNamespace) -> terrace.Shards:
+        shards = enumerate(group.shards)
+        return terrace.Shards([terrace.Shard(group.namespace, s, self._pool(i)) for i, s in shards])
 
     def _pool(self, shard: int) -> terrace.Pool:
         address, size = ctypes.addressof(self._pools[shard]), self._block_bytes
@@ -92,9 +110,13 @@ class Calls:
     def _look_up(self, names: list[bytes]) -> Stored:
         """As the vLLM connector does, which wants an early bound of the hit."""
         tokens = len(names) * BLOCK_TOKENS
-        probe = PromptProbe(self._client, PromptFacts(b"", tokens), self._deadline)
-        search = PrefixSearch(probe, [self._group], names, BLOCK_TOKENS, ResumeRule(BLOCK_TOKENS))
-        for operations in search.find(tokens, tokens, counted=True, lease=0, tell_bound=ignore):
+        facts = PromptFacts(b"", tokens, seed=zlib.crc32(names[-1]) if self._is_rank else 0)
+        probe = PromptProbe(self._client, facts, self._deadline)
+        search = PrefixSearch(probe, self._groups, names, BLOCK_TOKENS, ResumeRule(BLOCK_TOKENS))
+        for operations in itertools.chain(
+            search.find(tokens, tokens, counted=True, lease=0, tell_bound=ignore),
+            search.find_checkpoint(tokens, lease=0),
+        ):
             for operation in operations:
                 operation.wait()
         return search.answer(tokens)
@@ -124,19 +146,33 @@ class Calls:
     def _save(self, names: list[bytes], hit: int, found: Stored) -> None:
         for shard, pool in enumerate(self._pools):
             pool.raw = self._kv(names, shard)
-        runs = len(names) // RUN_BLOCKS
-        begin = hit - hit % RUN_BLOCKS if hit // RUN_BLOCKS < runs else hit
+        each = self._run_blocks
+        runs = len(names) // each
+        begin = hit - hit % each if hit // each < runs else hit
         parent = names[begin - 1] if begin else None
-        batch = self._batch(names, begin, [True] * runs, place=found.place, parent=parent)
-        self._client.save_named([batch], deadline=self._deadline).wait()
+        batches = [self._batch(names, begin, [True] * runs, place=found.place, parent=parent)]
+        batches += self._checkpoint(names, found)
+        # An engine also keeps a checkpoint where a prompt leaves the stored prefix.
+        if found.attended_tokens > found.hit_tokens:
+            batches += self._checkpoint(names[: found.attended_tokens // BLOCK_TOKENS], found)
+        self._client.save_named(batches, deadline=self._deadline).wait()
+
+    def _checkpoint(self, names: list[bytes], found: Stored) -> list[terrace.NamedBlocks]:
+        batches = []
+        for group, shards in zip(self._groups[1:], self._window_shards, strict=True):
+            ids = range(len(names))[-group.rule.trailing :]
+            objects, single = terrace.Names.of(names[ids.start :]), [0] * len(ids)
+            batches.append(terrace.NamedBlocks(shards, objects, single, ids, place=found.place))
+        return batches
 
     def _batch(
         self, names: list[bytes], begin: int, is_run: Sequence[int], **options: Any
     ) -> terrace.NamedBlocks:
+        each = self._run_blocks
         last_names, run_blocks, end = [], [], begin
         while end < len(names):
-            fits = end % RUN_BLOCKS == 0 and end + RUN_BLOCKS <= len(names)
-            run_blocks.append(RUN_BLOCKS if fits and is_run[end // RUN_BLOCKS] else 0)
+            fits = each > 1 and end % each == 0 and end + each <= len(names)
+            run_blocks.append(each if fits and is_run[end // each] else 0)
             end += run_blocks[-1] or 1
             last_names.append(names[end - 1])
         objects = terrace.Names.of(last_names)

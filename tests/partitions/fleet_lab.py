@@ -34,8 +34,12 @@ class FleetLab:
         nodes: Sequence[str],
         other_hosts: Sequence[str] = (),
         wired: Collection[str] = (),
+        *,
+        roomy: Collection[str] = (),
     ) -> None:
+        """The nodes of `roomy` hosts have more DRAM."""
         self.programs, self.folder, self.nodes = programs, folder, nodes
+        self._roomy = roomy
         self.network = Network({host: [BRIDGE] for host in (ADMIN, *nodes, *other_hosts)}, wired)
         self.servers: dict[str, subprocess.Popen[str]] = {}
 
@@ -66,7 +70,7 @@ class FleetLab:
 
     def start_node(self, host: str, *options: str) -> None:
         joins = "--join", self.address(ADMIN), "--advertise", self.address(host), "--node-id", host
-        sizes = "--dram-bytes", "32MiB", "--slab-bytes", "4MiB"
+        sizes = "--dram-bytes", "1GiB" if host in self._roomy else "32MiB", "--slab-bytes", "4MiB"
         self._start_server(host, "terraced", *joins, *sizes, *options)
 
     def _start_server(self, host: str, program: str, *options: str) -> None:

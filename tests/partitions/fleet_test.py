@@ -22,6 +22,7 @@ NAMED_WITHIN_S = 60
 WELL_WITHIN_S = 90
 LOOKUPS = 'terrace_server_operations_total{op="lookup"}'
 ROUND_TRIP_S = 0.2  # far longer than any work of a lookup
+KINDS_OF_ENGINES = {"model": "dense"}, {"model": "window"}, {"model": "state"}, {"is_rank": True}
 NUMBERS = itertools.count()
 
 
@@ -95,15 +96,12 @@ class Lookups(FleetCase):
 
 
 class RoundTrips(FleetCase):
-    def start_engines(self, nodes):
-        """The link of the first engine's host can be slow."""
-        self.start_fleet(nodes, "--policy", "lru", wired=["node-0"])
-        self.wire = self.lab.network.wires["node-0"]
-        options = {"shards": 8, "block_bytes": 64}
+    def start_engines(self, nodes, **options):
+        options |= {"shards": 8, "block_bytes": 64}
         engines = [self.lab.engine(host, **options) for host in self.nodes[:2]]
         for each in engines:
             until(lambda each=each: each.call("members") == nodes, "the engine knows all nodes")
-        # The first engine then has its sessions with the keepers of hints, and with the other host.
+        # Both then have sessions with the keepers of hints, and the first with the other host.
         chats = conversations(100)
         engines[1].call("requests", chats, 9)
         engines[0].call("requests", chats, 9)
@@ -117,7 +115,26 @@ class RoundTrips(FleetCase):
         return int(seconds / ROUND_TRIP_S)
 
     def count_round_trips(self, nodes):
-        here, there = self.start_engines(nodes)
+        """The link of the first engine's host is slow."""
+        options = "--policy", "lru", "--weight", "1"
+        self.start_fleet(nodes, *options, wired=["node-0"], roomy=["node-0", "node-1"])
+        self.wire = self.lab.network.wires["node-0"]
+        for kind in KINDS_OF_ENGINES:
+            here, there = self.start_engines(nodes, **kind)
+            with self.subTest(**kind):
+                self.check_conversations(here, there)
+                self.check_system_prompt(here)
+            for engine in here, there:
+                engine.process.kill()
+
+    def check_system_prompt(self, here):
+        *earlier, new = (-1 - each for each in conversations(10))
+        (*_, shared) = here.call("requests", earlier, 66)
+        self.assertGreaterEqual(shared, 20)
+        self.assertLessEqual(self.round_trips(here, new, 66, shared), 2)
+        self.assertEqual(self.round_trips(here, earlier[-1], 80, 66), 0)
+
+    def check_conversations(self, here, there):
         for blocks in 66, 642:
             new, own, other = conversations(3)
             stored = blocks - 16

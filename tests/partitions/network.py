@@ -6,6 +6,7 @@ programs in them die with this process. So nothing is left, even after SIGKILL."
 import contextlib
 import ctypes
 import os
+import pathlib
 import secrets
 import subprocess
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -15,6 +16,9 @@ from wire import Wire, open_tap
 
 CLONE_NEWNET = 0x40000000
 UNUSED_MAC = "02:00:00:00:ff:ff"
+# On a slow wire, the slow start of TCP would add round trips that the protocol does not need.
+WIDE_WINDOWS = "initcwnd 500 initrwnd 500"
+SOCKET_BUFFER_BYTES = "4096 1048576 4194304"  # least, at first, and most
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -119,6 +123,9 @@ class Network:
     def _numbers(self, host: str, bridge: str) -> tuple[int, int]:
         return self.bridges.index(bridge) + 1, list(self.hosts).index(host) + 1
 
+    def _subnet(self, bridge: str) -> str:
+        return f"10.0.{self.bridges.index(bridge) + 1}.0/24"
+
     def _port(self, host: str, bridge: str) -> str:
         return "port{}-{}".format(*self._numbers(host, bridge))
 
@@ -154,6 +161,7 @@ class Network:
             commands += [
                 f"address add {self.address(host, bridge)}/24 dev {bridge}",
                 f"link set dev {bridge} up",
+                f"route change {self._subnet(bridge)} dev {bridge} {WIDE_WINDOWS}",
             ]
             # An ARP request without an answer would tell the sender of the partition.
             commands += [
@@ -164,3 +172,5 @@ class Network:
             ]
         with self.on(host):
             ip(*commands)
+            for buffer in "tcp_rmem", "tcp_wmem":
+                pathlib.Path("/proc/sys/net/ipv4", buffer).write_text(SOCKET_BUFFER_BYTES)

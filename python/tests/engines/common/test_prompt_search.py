@@ -76,7 +76,7 @@ def test_a_near_state_costs_no_scan_of_the_whole_prompt(client):
     prompt = Prompt(client, 0, window=1)
     prompt.store(prompt.groups[0], range(PAGES))
     prompt.store(prompt.groups[1], range(PAGES - 1000, PAGES - 999))
-    hit, (_, _, *scans) = prompt.search()
+    hit, (_, *scans) = prompt.search()
     assert hit == PAGES - 999
     assert sum(scans) < PAGES // 4
 

@@ -2,9 +2,9 @@
 
 Full attention needs every block, and has one key for each run. Windows and states have a key for
 each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
-states. So a long prompt is searched in stages. One shard shows where full attention ends. Then all
-shards are asked, and the windows only there. If they are missing, a scan finds earlier ones.
-Without windows the second stage does not depend on the first one, and both share a round trip.
+states. So one lookup asks for all of full attention, and the client chooses the windows: where full
+attention ends, and at the prompt's end. If they are missing, a scan finds earlier ones. Beside the
+lookup of a long prompt, one shard gives an early bound of the hit.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from terrace.engines.core.search.prompt_probe import (
     Sample,
     begun,
     either,
+    fit_one_lookup,
     merged,
     missing_of,
 )
 from terrace.engines.core.search.rules import GroupRule, ResumeRule, restorable_tokens
 from terrace.engines.core.search.stored import Stored
 
-_KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
+_KEYS_AT_ONCE = 512  # cost so little that no early bound and no choice of windows pays
 _FIRST_SCAN_KEYS = 2048  # it begins at the end, because a block may have only one token
 _SCAN_GROWTH = 4
 _SCANNED_WINDOWS = 8  # the last ones that a scan has met
@@ -89,46 +90,51 @@ class PrefixSearch:
         lease: float,
         tell_bound: Callable[[int], None] | None = None,
     ) -> Asks[None]:
-        """The first two stages. Calls tell_bound() if the first one shows how long a hit of whole
-        blocks can be."""
+        """Calls tell_bound() if one shard shows early how long a hit of whole blocks can be."""
         self._prompt_tokens = prompt_tokens
         for rule, missing in self._missing.items():
             needless = min(self._first_needed(rule), len(missing))
             missing[:needless] = bytes(needless)
-        whole = [
-            (group, range(len(self._missing[group.rule])))
-            for group in self.groups
-            if not group.rule.trailing
-        ]
-        lead = self.groups[0]
+        wanted = self._all_blocks_of([group for group in self.groups if not group.rule.trailing])
         keys = sum(len(g.shards) * len(self._missing[g.rule]) // g.run_blocks for g in self.groups)
-        has_first_stage = bool(self._windows or tell_bound) and not lead.rule.trailing
-        if keys <= _KEYS_AT_ONCE or not has_first_stage:
-            self._has_asked_all = True
-            windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
-        elif not self._windows:
-            first_stage = begun(self._end_in_one_shard(limit, tell_bound))
-            second_stage = begun(self._ask(whole, counted=counted, lease=lease))
-            yield from first_stage
-            yield from second_stage
+        self._has_asked_all = keys <= _KEYS_AT_ONCE or self.groups[0].rule.trailing > 0
+        windows = self._all_blocks_of(self._windows)
+        if self._has_asked_all:
+            yield from self._ask(wanted + windows, counted=counted, lease=lease)
             return
-        else:
-            end = yield from self._end_in_one_shard(limit, tell_bound)
-            if self.probe.failure is not None:
-                return
-            # The nodes also learn of the checkpoint that the request is about to store.
-            points = [end, *self._resume.of_prompt(prompt_tokens)]
-            windows = self._windows_at(points, self._resume.reach)
-        yield from self._ask(whole + windows, counted=counted, lease=lease)
+        has_lead = bool(self._missing[self.groups[0].rule])
+        client_chooses = has_lead and fit_one_lookup(wanted + windows)
+        if not client_chooses:
+            # The nodes still learn of the checkpoint that the request is about to store.
+            windows = self._windows_at(self._resume.of_prompt(prompt_tokens), self._resume.reach)
+        tasks = [self._tell_bound(limit, tell_bound)] if tell_bound else []
+        tasks.append(
+            self._ask(wanted + windows, counted=counted, lease=lease, client_chooses=client_chooses)
+        )
+        for task in list(map(begun, tasks)):
+            yield from task
 
-    def _end_in_one_shard(self, limit: int, tell_bound: Callable[[int], None] | None) -> Asks[int]:
+    def _all_blocks_of(
+        self, groups: Sequence[GroupNamespace]
+    ) -> list[tuple[GroupNamespace, range]]:
+        return [(group, range(len(self._missing[group.rule]))) for group in groups]
+
+    def _tell_bound(self, limit: int, tell_bound: Callable[[int], None]) -> Asks[None]:
         lead = self.groups[0]
         sample = Sample(lead, self.hashes_of(lead.rule), has_all_shards=False)
         (found,) = yield from self.probe.ask([sample])
-        end = restorable_tokens({lead.rule: self._missing_of(lead.rule, found)}, limit)
-        if tell_bound is not None:
-            tell_bound(end)
-        return end
+        tell_bound(restorable_tokens({lead.rule: self._missing_of(lead.rule, found)}, limit))
+
+    def _checkpoint_blocks(self, rule: GroupRule) -> int:
+        """As in terrace.NamedPart. A checkpoint may end some tokens before the stored prefix or
+        the prompt does."""
+        if not rule.trailing:
+            return 0
+        resume = self._resume
+        same_prompt, longer_prompt = map(resume.aligned, resume.of_prompt(self._prompt_tokens))
+        unaligned = resume.alignment - rule.block_tokens
+        before = resume.reach + max(0, unaligned) + longer_prompt - same_prompt
+        return rule.trailing + before // rule.block_tokens
 
     def _missing_of(self, rule: GroupRule, found: terrace.Result) -> bytes:
         """A lookup for full attention begins at the first block. The engine has some itself."""
@@ -267,12 +273,20 @@ class PrefixSearch:
         return (yield from self.probe.ask(samples))
 
     def _ask(
-        self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float
-    ) -> Asks[None]:
-        """All namespaces of a group must be asked for the same blocks."""
+        self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float,
+        client_chooses: bool = False,
+    ) -> Asks[None]:  # fmt: skip
+        """All namespaces of a group must be asked for the same blocks. `client_chooses`: of the
+        windows, it asks only for those that a hit may need."""
         needed = ((group, self._needed_part(group.rule, blocks)) for group, blocks in wanted)
         wanted = [(group, blocks) for group, blocks in needed if blocks]
-        samples = [Sample(g, self.hashes_of(g.rule, blocks), blocks.start) for g, blocks in wanted]
+        samples = [
+            Sample(
+                group, self.hashes_of(group.rule, blocks), blocks.start,
+                checkpoint_blocks=self._checkpoint_blocks(group.rule) if client_chooses else 0,
+            )
+            for group, blocks in wanted
+        ]  # fmt: skip
         results = yield from self.probe.ask(samples, counted=counted, lease=lease)
         for group, blocks in wanted:
             self._missing[group.rule][blocks.start : blocks.stop] = bytes(len(blocks))

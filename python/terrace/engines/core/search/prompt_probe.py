@@ -67,6 +67,7 @@ class Sample:
     first: int = 0  # the prompt's blocks before them
     is_prefix: bool = True  # False: they are not consecutive, so they have no runs
     has_all_shards: bool = True  # False: only the first one
+    checkpoint_blocks: int = 0  # as in terrace.NamedPart
 
 
 @dataclass(frozen=True)
@@ -132,7 +133,16 @@ class PromptProbe:
         names = names_of(sample.hashes[: _library.PROMPT_KEYS_MAX // len(shards.shards)])
         trailing = group.rule.trailing if sample.is_prefix else 1
         claimed = 0 if trailing else self.claimed_tokens // group.rule.block_tokens
-        return terrace.NamedPart(shards, names, self.salt, trailing, sample.first, claimed)
+        return terrace.NamedPart(
+            shards, names, self.salt, trailing, sample.first, claimed, sample.checkpoint_blocks
+        )
+
+
+def fit_one_lookup(wanted: Sequence[tuple[GroupNamespace, range]]) -> bool:
+    """Whether one operation takes all shards of these blocks."""
+    shards = sum(len(group.shards) for group, _ in wanted)
+    keys = sum(len(group.shards) * len(blocks) for group, blocks in wanted)
+    return shards <= _SHARDS_MAX and keys <= _library.PROMPT_KEYS_MAX
 
 
 def _within_limits(parts: Sequence[terrace.NamedPart]) -> list[list[terrace.NamedPart]]:

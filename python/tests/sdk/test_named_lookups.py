@@ -1,0 +1,194 @@
+"""Lookups of named blocks with runs, windows and states. The oracle is the set of stored blocks."""
+
+import ctypes
+import random
+
+import pytest
+import terrace
+from cluster_rig import Cluster
+from coded_pool import TOKENS, CodedPool, computed
+from support.metrics import scrape
+from terrace import Status
+from terrace.named import place_on
+
+BLOCK_BYTES = 64
+BLOCKS_MAX = 256
+DEADLINE_SECONDS = 30
+KEYS_LOOKED_UP = "terrace_server_lookup_keys_total"
+MEMORY = (ctypes.c_char * (BLOCKS_MAX * BLOCK_BYTES))()
+
+
+class Group:
+    """One KV cache group of a prompt. Sizes are in blocks of this group."""
+
+    def __init__(self, client, name, *, tokens=16, shards=2, run=0):
+        layers = [terrace.Layer.opaque(BLOCK_BYTES // tokens)]
+        model = terrace.Fingerprint(name, tokens_per_chunk=tokens, layers=layers)
+        self.namespace = client.namespace(name, model)
+        if run:
+            self.namespace.open_runs(run)
+        plane = terrace.Plane(ctypes.addressof(MEMORY), BLOCK_BYTES, BLOCK_BYTES, BLOCKS_MAX, 0)
+        pool = terrace.Pool([plane])
+        self.shards = terrace.Shards(
+            [terrace.Shard(self.namespace, b"/%d" % each, pool) for each in range(shards)]
+        )
+        self.tokens, self.run, self.stored = tokens, run, set()
+
+    def part(self, blocks, first=0, **more):
+        return terrace.NamedPart(self.shards, names_of(range(first, blocks)), first=first, **more)
+
+    def store(self, blocks, place=None):
+        self.stored.update(blocks)
+        batch = batch_of(self.shards, blocks, self.run, place)
+        self.namespace.client.save_named([batch], deadline=DEADLINE_SECONDS).wait()
+
+
+def names_of(blocks):
+    return terrace.Names.of([b"block %d" % each for each in blocks])
+
+
+def batch_of(shards, blocks, run, place=None):
+    """With runs, the blocks begin at a multiple of `run`."""
+    runs = blocks[run - 1 :: run] if run else []
+    single = blocks[len(runs) * run :]
+    sizes = [run] * len(runs) + [0] * len(single)
+    return terrace.NamedBlocks(shards, names_of([*runs, *single]), sizes, blocks, place=place)
+
+
+def look_up(client, parts):
+    result = client.lookup_named(parts, deadline=DEADLINE_SECONDS).wait().check()
+    codes = iter(result.codes)
+    found = [
+        {part.first + i for i in range(len(part.names.lengths)) if next(codes) == Status.OK}
+        for part in parts
+    ]
+    assert next(codes, None) is None
+    return found, result.place
+
+
+@pytest.fixture(scope="module", params=[1, 3])
+def cluster(request):
+    with Cluster() as started:
+        for _ in range(request.param):
+            started.add(dram="32MiB")
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(cluster):
+    return cluster.client(device="cpu")
+
+
+def keys_looked_up(cluster):
+    return sum(scrape(node.metrics_port).total(KEYS_LOOKED_UP) for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_lookup_finds_the_checkpoints_at_the_end_of_the_stored_prefix(client, seed):
+    chance = random.Random(seed)
+    shards = chance.choice([1, 2, 8])
+    run = chance.choice([0, 4, 16])
+    lead = Group(client, f"lead-{seed}", shards=shards, run=run)
+    windows = [
+        Group(client, f"window-{seed}-{each}", tokens=chance.choice([8, 16, 64]), shards=shards)
+        for each in range(chance.randint(1, 3))
+    ]
+    blocks = chance.randint(1, BLOCKS_MAX // 2)
+    width = chance.choice([1, 3, 40, 70])
+    counts = [blocks * lead.tokens // window.tokens for window in windows]
+    parts = [lead.part(blocks)] + [
+        window.part(count, trailing=width, checkpoint_blocks=width)
+        for window, count in zip(windows, counts, strict=True)
+    ]
+    found, place = look_up(client, parts)
+    assert not any(found)
+
+    hit = chance.randint(1, blocks)
+    lead.store(range(hit), place)
+    if run and hit + 2 * run <= blocks and chance.random() < 0.5:  # a run behind a gap
+        behind_gap = hit - hit % run + run
+        lead.store(range(behind_gap, behind_gap + run), place)
+    for window, count in zip(windows, counts, strict=True):
+        for begin in chance.sample(range(count), min(count, 6)):
+            window.store(range(begin, min(begin + 12, count)), place)
+
+    (in_lead, *in_windows), _ = look_up(client, parts)
+    assert in_lead == lead.stored
+    for window, count, its in zip(windows, counts, in_windows, strict=True):
+        end = hit * lead.tokens // window.tokens
+        needed = {*range(end - width, end), *range(count - width, count)}
+        assert needed & window.stored <= its <= window.stored
+
+
+def test_the_prefix_may_begin_with_blocks_that_only_the_engine_has(client):
+    lead, window = Group(client, "cached-lead", run=4), Group(client, "cached-window")
+    parts = [lead.part(100), window.part(100, first=40, trailing=2, checkpoint_blocks=2)]
+    _, place = look_up(client, parts)
+    lead.store(range(40, 62), place)
+    window.store(range(60, 62), place)
+    assert look_up(client, parts)[0] == [lead.stored, window.stored]
+
+
+@pytest.mark.parametrize("run", [0, 4])
+def test_a_next_turn_asks_once_for_its_last_blocks_and_its_checkpoint(cluster, client, run):
+    lead, window = Group(client, f"turn-lead-{run}", run=run), Group(client, f"turn-window-{run}")
+
+    def turn(blocks):
+        parts = [lead.part(blocks), window.part(blocks, trailing=3, checkpoint_blocks=3)]
+        return look_up(client, parts)
+
+    _, place = turn(60)
+    lead.store(range(62), place)
+    window.store(range(59, 62), place)
+    before = keys_looked_up(cluster)
+    assert turn(100)[0] == [lead.stored, window.stored]
+    of_lead = 100 // run + run if run else 100
+    at_hit, at_end = 3 + max(0, run - 1), 3
+    assert keys_looked_up(cluster) - before == 2 * (of_lead + at_hit + at_end)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_next_turn_finds_runs_that_have_left_its_home(cluster, client, seed):
+    lead = Group(client, f"gap-{seed}", shards=1, run=4)
+    _, place = look_up(client, [lead.part(40)])
+    lead.store(range(40), place)
+    look_up(client, [lead.part(40)])
+    home = int.from_bytes(place[:8], "little")
+    other = next((node.id for node in client.nodes() if node.id != home), home)
+    run = range(4 * seed, 4 * seed + 4)
+    with cluster.client(device="cpu") as mover:
+        moved = Group(mover, f"gap-{seed}", shards=1, run=4)
+        key = moved.namespace.raw_keys([b"block %d/0" % run[-1]])
+        moved.namespace.runs.erase(key).wait().check()
+        moved.store(run, place_on(other))
+    assert look_up(client, [lead.part(48)])[0] == [lead.stored]
+
+
+def test_a_next_turn_asks_once_for_hot_and_cold_parts(cluster, client):
+    coded = CodedPool(client, "coded", 20)
+    coded.namespace.open_runs(4)
+    coded.bits[:] = computed(0, 20)
+    shards = terrace.Shards([terrace.Shard(coded.namespace, b"", coded.pool)])
+    _, place = look_up(client, [terrace.NamedPart(shards, names_of(range(9)))])
+    client.save_named([batch_of(shards, range(10), 4, place)]).wait().check()
+    before = keys_looked_up(cluster)
+    part = terrace.NamedPart(shards, names_of(range(20)))
+    found = client.lookup_named([part], prompt_tokens=20 * TOKENS).wait().check()
+    assert list(found.codes) == [Status.OK] * 10 + [Status.NOT_FOUND] * 10
+    assert found.infos[9].bytes < coded.chunk_bytes
+    assert keys_looked_up(cluster) - before == 2 * (20 // 4 + 4)
+
+
+def test_parts_with_checkpoints_must_follow_a_part_with_all_blocks(client):
+    lead, window = Group(client, "order-lead", run=4), Group(client, "order-window")
+    checkpoints = window.part(8, trailing=1, checkpoint_blocks=1)
+    for parts in (
+        [checkpoints],
+        [checkpoints, lead.part(8)],
+        [lead.part(0), checkpoints],
+        [lead.part(8), checkpoints, lead.part(8)],
+        [lead.part(8, trailing=1), checkpoints],
+        [lead.part(8), window.part(8, checkpoint_blocks=1)],
+    ):
+        with pytest.raises((ValueError, terrace.Error), match="checkpoint_blocks"):
+            client.lookup_named(parts).wait().check()
