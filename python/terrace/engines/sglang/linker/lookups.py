@@ -15,9 +15,10 @@ from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
 from terrace.engines.core.runs import PageNames
 from terrace.engines.core.search.prefix_search import PrefixSearch
-from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, Sample
+from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, begun
 from terrace.engines.core.search.rules import ResumeRule
 from terrace.engines.sglang.internals.linker import Question
+from terrace.engines.sglang.linker.former_keys import FormerKeys
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState
 from terrace.engines.sglang.linker.metrics import counters
 
@@ -80,6 +81,7 @@ class Lookups:
         self._client = client
         self._groups = groups
         self._former_groups = former_groups
+        self._former_keys = FormerKeys(former_groups[0].looked_up) if former_groups else None
         self._options = options
         self._late = late
         self._node_gauges = NodeGauges(client, counters().set_gauge)
@@ -107,12 +109,15 @@ class Lookups:
     def search(self, question: Question, salt: bytes, claimed_pages: int = 0) -> Search:
         """Does not block. The nodes count the first `claimed_pages` as hits."""
         self._node_gauges.update()
+        probe = self._probe(question, salt, claimed_pages)
+        return Search(self._within_deadline(self._steps(question, probe), probe))
+
+    def _probe(self, question: Question, salt: bytes, claimed_pages: int = 0) -> PromptProbe:
         seed = seed_of(question.hashes[-1]) if self._several_ranks else 0
-        probe = PromptProbe(
+        return PromptProbe(
             self._client, PromptFacts(salt, seed=seed), self._options.find_deadline,
             claimed_pages * self._page_tokens,
         )  # fmt: skip
-        return Search(self._within_deadline(self._steps(question, probe), probe))
 
     def _within_deadline(self, steps: Asks[Hit | None], probe: PromptProbe) -> Asks[Hit | None]:
         """All lookups share one deadline. SGLang's steps between two of them do not count."""
@@ -137,7 +142,9 @@ class Lookups:
         names = PageNames.of(question.hashes, probe.salt)
         counters().add("lookups")
         counted = self._leads and not state.counted
+        former_check = begun(self._may_have_former_keys(question, names))
         hit = yield from self._find(self._groups, names, question.wanted, probe, counted=counted)
+        may_have_former_keys = yield from former_check
         if hit is None:
             counters().add("lookups_failed")
             return None
@@ -145,23 +152,22 @@ class Lookups:
             state.offered_stamp = probe.claim_stamp
         state.counted = True
         state.place = hit.stored.place
-        may_gain = not probe.salt and hit.end < question.wanted.stop
-        if self._former_groups and may_gain and probe.failure is None:
+        if may_have_former_keys and hit.end < question.wanted.stop and probe.failure is None:
             former = yield from self._find_former(names, question.wanted, probe)
             if former and former.end > hit.end:  # the request's save copies it to the current keys
                 hit = replace(former, has_former_keys=True)
         is_avoided = self._late.avoids(hit.stored.holder, time.monotonic())
         return hit if hit and not is_avoided else None
 
+    def _may_have_former_keys(self, question: Question, names: PageNames) -> Asks[bool]:
+        """Only a prompt without a salt reads them."""
+        if self._former_keys is None or names.suffix:
+            return False
+        return (yield from self._former_keys.may_have(names, self._probe(question, b"")))
+
     def _find_former(self, names: PageNames, wanted: range, probe: PromptProbe) -> Asks[Hit | None]:
-        """The first run comes first, so the former keys cost little once they are unused."""
-        lead = self._former_groups[0].looked_up
         probe.place = None
         probe.claimed_tokens = 0
-        sample = Sample(lead, names[: lead.run_blocks], has_all_shards=False)
-        (first,) = yield from probe.ask([sample])
-        if terrace.Status.OK not in first.codes:
-            return None
         return (yield from self._find(self._former_groups, names, wanted, probe, counted=False))
 
     def _find(
