@@ -76,7 +76,7 @@ bool PromptSearch::is_named_at_anchor(NodeId node) const {
 /// Another node may have the missing keys, and without them the later ones are of no use.
 bool PromptSearch::has_gap() const {
   const auto end = found_.begin() + depth_;
-  return std::find(found_.begin() + std::min(options_.claimed, depth_), end, false) != end;
+  return std::find(found_.begin() + std::min(options_.dispensable, depth_), end, false) != end;
 }
 
 /// A client that has moved the conversation to another node has left a hint.

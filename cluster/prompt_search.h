@@ -66,8 +66,9 @@ class PromptSearch {
     /// An earlier search has found the conversation on the expected nodes, so this one asks no
     /// others, except for those of the client's host.
     bool expects_only = false;
-    /// The first keys, which the engine holds itself. Their home may have evicted them.
-    uint32_t claimed = 0;
+    /// A hit does not need the first so many keys: the engine holds their blocks, or single chunks
+    /// stand in for them.
+    uint32_t dispensable = 0;
   };
   /// `nodes` and `keys` outlive this object. At least one key.
   PromptSearch(Candidates nodes, std::span<const ChunkKey> keys, Options options);

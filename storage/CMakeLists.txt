@@ -77,7 +77,7 @@ terrace_library(storage_policy
           policy/prefix_policy.cc policy/requests/prefix_policy_requests.cc
           policy/policy_kind.cc policy/prefix_tree.cc
           policy/prompt_units.cc policy/prompt_units_gaps.cc
-          policy/requests/requested_units.cc policy/segments.cc
+          policy/requested_units.cc policy/segments.cc
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/victim_walk.cc
           policy/write_budget.cc policy/guard/write_filter.cc
   DEPS terrace::base)

@@ -98,6 +98,12 @@ std::optional<EarlierTurn> ClusterSearch::earlier_turn() const {
   return session.epoch() == query_.earlier_session_epoch ? query_.earlier : std::nullopt;
 }
 
+std::vector<NodeId> ClusterSearch::named_holders() const {
+  std::vector<NodeId> named(query_.place.holders.begin(), query_.place.holders.end());
+  named.insert(named.end(), query_.probable_holders.begin(), query_.probable_holders.end());
+  return named;
+}
+
 PromptSearch::Options ClusterSearch::expectations() {
   const std::vector<ChunkKey>& keys = query_.parts[0].keys;
   const std::vector<KeyPlace> known = context_.places->find(keys);
@@ -111,16 +117,14 @@ PromptSearch::Options ClusterSearch::expectations() {
     std::vector<NodeId>& ids = options.expected;
     if (std::find(ids.begin(), ids.end(), id) == ids.end()) ids.push_back(id);
   };
-  std::vector<NodeId> named(query_.place.holders.begin(), query_.place.holders.end());
-  named.insert(named.end(), query_.probable_holders.begin(), query_.probable_holders.end());
-  for (const NodeId id : named) {
+  for (const NodeId id : named_holders()) {
     const auto node = index_of(nodes_.candidates, id);
     if (node && !avoided(*node)) expect(*node);
   }
   options.expects_all = !options.expected.empty();
   options.expects_only = query_.expects_only && options.expects_all;
   options.earlier = earlier_;
-  options.claimed = query_.claimed;
+  options.dispensable = query_.dispensable;
   options.unrelated = !prompts_;
   expected_.assign(keys.size(), kNoNode);
   std::optional<uint32_t> node;
@@ -354,7 +358,7 @@ void ClusterSearch::advance() {
 void ClusterSearch::ask_first_time(uint32_t node) {
   const Candidate& candidate = nodes_.candidates[node];
   const bool likely = candidate.local || nodes_.slots.size() == 1 ||
-                      std::ranges::count(query_.probable_holders, candidate.id) > 0 ||
+                      std::ranges::count(named_holders(), candidate.id) > 0 ||
                       lead_->was_named(node) || query_.expects_only ||
                       std::find(expected_.begin(), expected_.end(), node) != expected_.end();
   ask(node, likely ? pieces_.size() : lead_pieces_);
@@ -488,7 +492,11 @@ void ClusterSearch::choose_holders() {
   }
   NodeGrants& grants = context_.operations->grants();
   for (const auto& [node, asked] : asked_) {
-    for (const LeaseId lease : asked.leases) grants.release(lease);
+    // The only node may have the chunks of the first run, and no key of this search.
+    const bool may_hold = nodes_.slots.size() == 1 && asked.chunks != nullptr && asked.failure.ok();
+    for (const LeaseId lease : asked.leases) {
+      may_hold ? leases.push_back(lease) : grants.release(lease);
+    }
   }
   lease_ = grants.bundle(std::move(leases));
   for (size_t p = 0; p < query_.parts.size() && status_.ok(); ++p) {
@@ -541,11 +549,22 @@ std::optional<std::vector<KeyInfo>> ClusterSearch::chunks_of(uint32_t node, size
   return asked.chunks->infos_of(run);
 }
 
+/// Whether the node has the end of so many runs in some shard.
+bool ClusterSearch::holds_end(uint32_t node, size_t runs) const {
+  for (size_t p = 0; p < query_.parts.size(); ++p) {
+    const SearchPart& part = query_.parts[p];
+    if (part.tail || part.trailing > 0) continue;
+    const size_t keys = part.keys_for(query_.parts[0], runs);
+    if (keys > 0 && holds(node, first_keys_[p] + keys - 1)) return true;
+  }
+  return false;
+}
+
 std::vector<uint32_t> ClusterSearch::nodes_behind(size_t runs) const {
   std::vector<uint32_t> nodes;
   for (const auto& [node, asked] : asked_) {
     const bool is_home = earlier_ && earlier_->home == nodes_.candidates[node].id;
-    if (is_home || holds(node, runs - 1)) nodes.push_back(node);
+    if (is_home || holds_end(node, runs)) nodes.push_back(node);
   }
   return nodes;
 }

@@ -28,14 +28,14 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     bool request = false;
     PromptPlace place{};
     std::vector<uint32_t> avoided_slots{};
-    /// They are asked first, and for all parts, because they may lack only the first part.
+    /// Like those of `place`, they are asked first and for all parts. They may lack only the first.
     std::vector<NodeId> probable_holders{};
     /// The caller believes that the keys exist, so any silent node may hold the missing ones.
     bool expects_keys = false;
     bool reads_fill = true;                // false: all nodes count as equally full
     std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next two
     bool expects_only = false;
-    uint32_t claimed = 0;
+    uint32_t dispensable = 0;
     uint16_t earlier_session_epoch = 0;  // NodeSession::epoch() of that turn's home at its time
     /// For the probable holders. The first part has the prompt's runs. May be null.
     std::shared_ptr<const ChunkQuestion> chunks{};
@@ -70,7 +70,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   /// As ChunkAnswer::infos_of(), from the node's answer to Query::chunks.
   std::optional<std::vector<KeyInfo>> chunks_of(uint32_t node, size_t run) const;
   /// The nodes that may have the chunks behind so many runs, at least one: those that hold the last
-  /// of them, and the home of the earlier turn.
+  /// of them in some shard, and the home of the earlier turn.
   std::vector<uint32_t> nodes_behind(size_t runs) const;
   /// One lease for the keys on their holders. The caller must release it.
   LeaseId lease() const { return lease_; }
@@ -106,6 +106,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   std::vector<ChunkKey> keys_of(const Piece& piece) const;
   void begin();
   std::optional<EarlierTurn> earlier_turn() const;
+  std::vector<NodeId> named_holders() const;
   PromptSearch::Options expectations();
   void ask(uint32_t node, size_t pieces);
   void send_more(uint32_t node);
@@ -120,6 +121,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   void advance();
   void ask_first_time(uint32_t node);
   bool ask_for_other_parts();
+  bool holds_end(uint32_t node, size_t runs) const;
   bool expected(uint32_t node) const;
   Nanos time_to_compute_missing() const;
   void check_silent_nodes();

@@ -26,7 +26,8 @@ class EarlierTurns {
     /// The first chunks that the home must have if the conversation is still there: those that it
     /// had then, or else all. The engine may have dropped the request before it saved.
     size_t stored_chunks = 0;
-    size_t chunks = 0;  // of the prompt; add() sets it
+    bool has_single_run = false;  // as in PromptRuns
+    size_t chunks = 0;            // of the prompt; add() sets it
   };
 
   /// Replaces an earlier prompt that ends in the same run. Ignores a prompt without a whole run.

@@ -21,10 +21,14 @@ RunGrid PromptRuns::grid() const {
   return {stored_.size(), run_chunks(0) * lead.block_tokens, lead.block_tokens};
 }
 
-size_t PromptRuns::prefix_tokens(size_t held_tokens) const {
+size_t PromptRuns::prefix_tokens(size_t first_token) const {
   const SearchPart& lead = parts_[0];
-  size_t end = std::clamp(held_tokens / lead.block_tokens, lead.claimed, lead.keys.size());
-  while (end < lead.keys.size() && infos_[end].code == StatusCode::kOk) ++end;
+  const auto is_stored = [&](size_t chunk) {
+    return chunk < lead.keys.size() && infos_[chunk].code == StatusCode::kOk;
+  };
+  const size_t first = first_token / lead.block_tokens;
+  size_t end = is_stored(first) ? std::max(first, lead.claimed) : lead.claimed;
+  while (is_stored(end)) ++end;
   return end * lead.block_tokens;
 }
 

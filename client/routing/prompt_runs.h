@@ -32,9 +32,9 @@ class PromptRuns {
 
   /// For each chunk, part after part. A chunk in a run has its share of the run's bytes.
   const std::vector<KeyInfo>& infos() const { return infos_; }
-  /// The tokens before the first part's first missing chunk, if the engine has its claimed chunks
-  /// and the first `held_tokens`. That part has block_tokens.
-  size_t prefix_tokens(size_t held_tokens) const;
+  /// The tokens before the first part's first missing chunk, behind its claimed ones. If the chunk
+  /// of `first_token` is stored, earlier gaps do not count. That part has block_tokens.
+  size_t prefix_tokens(size_t first_token) const;
   /// As Completion::runs. A run counts only if all parts with runs have it.
   const std::vector<bool>& stored() const { return stored_; }
   /// Whether single chunks stand in for a whole run. Engines do not store these again.

@@ -141,6 +141,7 @@ class RoutedLookup final : public RoutedOp {
     query->earlier = EarlierTurn{turn->home, keys};
     query->earlier_session_epoch = turn->session_epoch;
     query->earlier_prompt_runs = turn->chunks / lead_chunks();
+    if (turn->has_single_run) query->dispensable = std::max(query->dispensable, keys);
   }
 
   /// As EarlierTurns::Turn::stored_chunks.
@@ -178,8 +179,8 @@ class RoutedLookup final : public RoutedOp {
       query.prefill = context().measurements->prefill().times();
     }
     if (searches_.empty()) {
+      query.dispensable = static_cast<uint32_t>(runs_.parts()[0].claimed / lead_chunks());
       add_earlier_turn(&query);
-      query.claimed = static_cast<uint32_t>(runs_.parts()[0].claimed / lead_chunks());
       query.chunks = ChunkQuestion::of(runs_.parts(), checkpoints_.parts(), runs_.grid());
       return query;
     }
@@ -245,10 +246,10 @@ class RoutedLookup final : public RoutedOp {
     const auto found = std::ranges::count(single, StatusCode::kOk, &KeyInfo::code);
     // A run that has all its chunks is no end of a turn.
     if (found > 0 && found == std::ssize(single)) return false;
-    if (!is_alone && !found_conversation()) {
+    if (!is_alone) {
       // Single chunks behind a shared prefix choose the home, so the nodes must report their forks.
       if (found > 0 && search.lead().found_shared_prefix()) return false;
-      if (!all_nodes_agree(*run, *answer)) return false;
+      if (!others_have_no_more(*run, *answer)) return false;
     }
     remember_holder(parts, *answer, search.nodes().slots[holder]);
     take(chunks);
@@ -257,11 +258,14 @@ class RoutedLookup final : public RoutedOp {
 
   /// The home of a conversation gets a copy of its shared prefix. So nodes that lack the run before
   /// this one hardly have its chunks.
-  bool all_nodes_agree(size_t run, std::span<const KeyInfo> answer) const {
+  bool others_have_no_more(size_t run, std::span<const KeyInfo> answer) const {
     const ClusterSearch& search = *searches_.front();
+    const auto is_no_more = [](const KeyInfo& other, const KeyInfo& own) {
+      return other.code != StatusCode::kOk || own.code == StatusCode::kOk;
+    };
     return std::ranges::all_of(search.nodes_behind(run), [&](uint32_t node) {
       const std::optional<std::vector<KeyInfo>> its = search.chunks_of(node, run);
-      return its && std::ranges::equal(*its, answer, {}, &KeyInfo::code, &KeyInfo::code);
+      return its && std::ranges::equal(*its, answer, is_no_more);
     });
   }
 
@@ -377,7 +381,8 @@ class RoutedLookup final : public RoutedOp {
     // Of the ranks that look up separately, only the first one counts the request.
     if (remembers_turns() && (!options_.uncounted || options_.seed != 0)) {
       const NodeSession& session = operations().links().session(nodes.slots[*plan.home]);
-      context().turns->add(prompt(), {home_id, session.epoch(), lasting_chunks(*plan.home)});
+      context().turns->add(
+          prompt(), {home_id, session.epoch(), lasting_chunks(*plan.home), runs_.has_single_run()});
     }
     if (options_.uncounted) return;
     const auto checkpoints = with_cold_parts(checkpoints_.used(hit_tokens()), options_.form);

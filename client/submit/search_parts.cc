@@ -51,6 +51,13 @@ Status check_checkpoint_parts(std::span<const SearchPart> parts) {
   const auto is_valid = [](const SearchPart& part) {
     return part.has_checkpoints() && part.trailing > 0 && part.block_tokens > 0;
   };
+  const auto differ = [](const SearchPart& before, const SearchPart& part) {
+    return part.further_shard && part.block_tokens != before.block_tokens;
+  };
+  if (std::adjacent_find(first, parts.end(), differ) != parts.end()) {
+    return bad_request(
+        "lookup_named: the shards of a part with `checkpoint_blocks` differ in tokens_per_chunk");
+  }
   const bool has_lead = parts[0].trailing == 0 && parts[0].block_tokens > 0;
   if (has_lead && std::all_of(first, parts.end(), is_valid)) return ok_status();
   return bad_request(

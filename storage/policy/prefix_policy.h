@@ -26,7 +26,7 @@
 #include "storage/policy/policy_kind.h"
 #include "storage/policy/prefix_tree.h"
 #include "storage/policy/prompt_units.h"
-#include "storage/policy/requests/requested_units.h"
+#include "storage/policy/requested_units.h"
 #include "storage/policy/use_records.h"
 
 namespace terrace {

@@ -1,6 +1,8 @@
 """Lookups of named blocks with runs, windows and states. The oracle is the set of stored blocks."""
 
 import ctypes
+import dataclasses
+import operator
 import random
 
 import pytest
@@ -79,8 +81,12 @@ def client(cluster):
     return cluster.client(device="cpu")
 
 
+def keys_by_node(cluster):
+    return [scrape(node.metrics_port).total(KEYS_LOOKED_UP) for node in cluster.nodes]
+
+
 def keys_looked_up(cluster):
-    return sum(scrape(node.metrics_port).total(KEYS_LOOKED_UP) for node in cluster.nodes)
+    return sum(keys_by_node(cluster))
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -164,6 +170,45 @@ def test_a_next_turn_finds_runs_that_have_left_its_home(cluster, client, seed):
     assert look_up(client, [lead.part(48)])[0] == [lead.stored]
 
 
+@pytest.mark.parametrize("split", ["shards", "checkpoint"])
+@pytest.mark.parametrize("first", [0, -1])
+def test_a_checkpoint_is_found_on_any_holder_of_its_run(cluster, client, split, first):
+    nodes = [node.id for node in client.nodes()]
+    places = place_on(nodes[first]), place_on(nodes[-1 - first])
+    names = f"split-lead-{split}{first}", f"split-window-{split}{first}"
+    for shard, place in enumerate(places):
+        writer = cluster.client(device="cpu")
+        lead, window = Group(writer, names[0], run=4), Group(writer, names[1])
+        if split == "shards":
+            for group in lead, window:
+                group.shards = terrace.Shards([group.shards.shards[shard]])
+        lead.store(range(60), place)
+        if split == "shards" or shard == 0:
+            window.store(range(58, 60), place)
+    lead, window = Group(client, names[0], run=4), Group(client, names[1])
+    parts = [lead.part(100), window.part(100, trailing=2, checkpoint_blocks=2)]
+    assert look_up(client, parts)[0] == [set(range(60)), {58, 59}]
+
+
+def test_a_run_of_single_blocks_does_not_make_a_next_turn_ask_other_nodes(cluster, client):
+    lead = Group(client, "single-run", run=4)
+    _, place = look_up(client, [lead.part(40)])
+    for blocks in range(16), range(16, 18), range(18, 20), range(20, 40):
+        lead.store(blocks, place)
+    assert look_up(client, [lead.part(44)])[0] == [lead.stored]
+    before = keys_by_node(cluster)
+    assert look_up(client, [lead.part(48)])[0] == [lead.stored]
+    assert sum(map(operator.ne, before, keys_by_node(cluster))) == 1
+
+
+def test_a_hit_within_the_first_run_has_a_lease(client):
+    lead = Group(client, "short", run=16)
+    lead.store(range(10))
+    found = client.lookup_named([lead.part(40)], lease=5).wait().check()
+    assert list(found.codes).count(Status.OK) == 10
+    assert found.lease
+
+
 def test_a_next_turn_asks_once_for_hot_and_cold_parts(cluster, client):
     coded = CodedPool(client, "coded", 20)
     coded.namespace.open_runs(4)
@@ -179,10 +224,13 @@ def test_a_next_turn_asks_once_for_hot_and_cold_parts(cluster, client):
     assert keys_looked_up(cluster) - before == 2 * (20 // 4 + 4)
 
 
-def test_parts_with_checkpoints_must_follow_a_part_with_all_blocks(client):
+def test_parts_that_break_the_rules_of_checkpoints_are_refused(client):
     lead, window = Group(client, "order-lead", run=4), Group(client, "order-window")
     checkpoints = window.part(8, trailing=1, checkpoint_blocks=1)
+    finer = Group(client, "order-finer", tokens=8)
+    mixed = terrace.Shards([window.shards.shards[0], finer.shards.shards[1]])
     for parts in (
+        [lead.part(8), dataclasses.replace(checkpoints, shards=mixed)],
         [checkpoints],
         [checkpoints, lead.part(8)],
         [lead.part(0), checkpoints],

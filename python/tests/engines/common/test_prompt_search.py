@@ -10,6 +10,7 @@ from terrace.engines.core.search.group_namespace import GroupNamespace
 from terrace.engines.core.search.prefix_search import PrefixSearch
 from terrace.engines.core.search.prompt_probe import PromptFacts, PromptProbe
 from terrace.engines.core.search.rules import GroupRule, ResumeRule
+from terrace.engines.core.search.seen_prompts import SeenPrompts
 
 RUN_PAGES = 256
 PAGES = 40 * RUN_PAGES
@@ -87,6 +88,26 @@ def test_the_nodes_need_not_have_what_the_engine_has(client):
     for group in prompt.groups:
         prompt.store(group, range(cached, PAGES))
     assert (prompt.search()[0], prompt.search(cached)[0]) == (0, PAGES)
+
+
+def test_windows_beyond_a_lookups_limits_are_asked_for_where_the_runs_end(client, monkeypatch):
+    prompt = Prompt(client, 0, window=3)
+    prompt.store(prompt.groups[0], range(4 * RUN_PAGES))
+    prompt.store(prompt.groups[1], range(4 * RUN_PAGES - 3, 4 * RUN_PAGES))
+    monkeypatch.setattr(terrace._library, "PROMPT_KEYS_MAX", PAGES + 100)
+    assert prompt.search() == (4 * RUN_PAGES, [PAGES, PAGES + 3 + 4])
+
+
+@pytest.mark.parametrize("page_tokens", [1, 64, 1024])
+def test_a_prompt_is_seen_only_if_it_continues_a_whole_earlier_one(page_tokens):
+    def prompt(owner, pages):
+        return [b"%s %d" % (b"shared" if page < 512 else owner, page) for page in range(pages)]
+
+    seen = SeenPrompts(page_tokens)
+    seen.add(prompt(b"a", 515))
+    asked = [(b"a", 515), (b"a", 2000), (b"a", 514), (b"b", 515), (b"b", 2000)]
+    found = [seen.has_beginning_of(prompt(*each)) for each in asked]
+    assert found == [True, True, False, False, False]
 
 
 @pytest.mark.parametrize("pages", [slice(None), slice(3, 7), slice(1, None, 4), slice(20, 30)])

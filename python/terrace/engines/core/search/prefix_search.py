@@ -4,7 +4,8 @@ Full attention needs every block, and has one key for each run. Windows and stat
 each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
 states. So one lookup asks for all of full attention, and the client chooses the windows: where full
 attention ends, and at the prompt's end. If they are missing, a scan finds earlier ones. Beside the
-lookup of a long prompt, one shard gives an early bound of the hit.
+lookup of a long prompt, one shard gives an early bound of the hit. If the names of all windows
+exceed the limits of a lookup, that shard comes first and chooses the windows.
 """
 
 from __future__ import annotations
@@ -103,27 +104,33 @@ class PrefixSearch:
             yield from self._ask(wanted + windows, counted=counted, lease=lease)
             return
         has_lead = bool(self._missing[self.groups[0].rule])
-        client_chooses = has_lead and fit_one_lookup(wanted + windows)
-        if not client_chooses:
-            # The nodes still learn of the checkpoint that the request is about to store.
-            windows = self._windows_at(self._resume.of_prompt(prompt_tokens), self._resume.reach)
-        tasks = [self._tell_bound(limit, tell_bound)] if tell_bound else []
-        tasks.append(
-            self._ask(wanted + windows, counted=counted, lease=lease, client_chooses=client_chooses)
-        )
-        for task in list(map(begun, tasks)):
-            yield from task
+        if self._windows and not (has_lead and fit_one_lookup(wanted + windows)):
+            end = yield from self._end_in_one_shard(limit, tell_bound)
+            if self.probe.failure is None:
+                # The nodes also learn of the checkpoint that the request is about to store.
+                points = [end, *self._resume.of_prompt(prompt_tokens)]
+                windows = self._windows_at(points, self._resume.reach)
+                yield from self._ask(wanted + windows, counted=counted, lease=lease)
+            return
+        bound = begun(self._end_in_one_shard(limit, tell_bound)) if tell_bound else ()
+        lookup = self._ask(wanted + windows, counted=counted, lease=lease, client_chooses=True)
+        lookup = begun(lookup)
+        yield from bound
+        yield from lookup
 
     def _all_blocks_of(
         self, groups: Sequence[GroupNamespace]
     ) -> list[tuple[GroupNamespace, range]]:
         return [(group, range(len(self._missing[group.rule]))) for group in groups]
 
-    def _tell_bound(self, limit: int, tell_bound: Callable[[int], None]) -> Asks[None]:
+    def _end_in_one_shard(self, limit: int, tell_bound: Callable[[int], None] | None) -> Asks[int]:
         lead = self.groups[0]
         sample = Sample(lead, self.hashes_of(lead.rule), has_all_shards=False)
         (found,) = yield from self.probe.ask([sample])
-        tell_bound(restorable_tokens({lead.rule: self._missing_of(lead.rule, found)}, limit))
+        end = restorable_tokens({lead.rule: self._missing_of(lead.rule, found)}, limit)
+        if tell_bound is not None:
+            tell_bound(end)
+        return end
 
     def _checkpoint_blocks(self, rule: GroupRule) -> int:
         """As in terrace.NamedPart. A checkpoint may end some tokens before the stored prefix or

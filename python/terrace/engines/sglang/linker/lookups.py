@@ -15,10 +15,10 @@ from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
 from terrace.engines.core.runs import PageNames
 from terrace.engines.core.search.prefix_search import PrefixSearch
-from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, begun
+from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, Sample, begun
 from terrace.engines.core.search.rules import ResumeRule
+from terrace.engines.core.search.seen_prompts import SeenPrompts
 from terrace.engines.sglang.internals.linker import Question
-from terrace.engines.sglang.linker.former_keys import FormerKeys
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState
 from terrace.engines.sglang.linker.metrics import counters
 
@@ -70,8 +70,8 @@ class Search:
 
 
 class Lookups:
-    """Each rank looks up its own shard. The first rank asks for all shards, and speaks for the
-    request. So the nodes keep or evict the shards of a run together."""
+    """Each rank looks up the first shard and its own. The first rank asks for all shards, and
+    speaks for the request. So the nodes keep or evict the shards of a run together."""
 
     def __init__(
         self, client: EngineClient, groups: Sequence[Group], options: Options, late: LateNodes,
@@ -81,13 +81,13 @@ class Lookups:
         self._client = client
         self._groups = groups
         self._former_groups = former_groups
-        self._former_keys = FormerKeys(former_groups[0].looked_up) if former_groups else None
         self._options = options
         self._late = late
         self._node_gauges = NodeGauges(client, counters().set_gauge)
         self._leads = rank == 0
         self._several_ranks = ranks > 1
         self._page_tokens = groups[0].looked_up.rule.block_tokens
+        self._without_former_hit = SeenPrompts(self._page_tokens)
         self._resume = ResumeRule(self._page_tokens, reach=_CHECKPOINT_REACH_TOKENS)
         # A state lives as long as SGLang's request does.
         self._states: weakref.WeakKeyDictionary[object, RequestState] = weakref.WeakKeyDictionary()
@@ -156,14 +156,23 @@ class Lookups:
             former = yield from self._find_former(names, question.wanted, probe)
             if former and former.end > hit.end:  # the request's save copies it to the current keys
                 hit = replace(former, has_former_keys=True)
+        if self._reads_former_keys(names) and not hit.has_former_keys:
+            self._without_former_hit.add(names)
         is_avoided = self._late.avoids(hit.stored.holder, time.monotonic())
         return hit if hit and not is_avoided else None
 
+    def _reads_former_keys(self, names: PageNames) -> bool:
+        return bool(self._former_groups) and not names.suffix
+
     def _may_have_former_keys(self, question: Question, names: PageNames) -> Asks[bool]:
-        """Only a prompt without a salt reads them."""
-        if self._former_keys is None or names.suffix:
+        """Asks only for the first run. A lookup of a missing run waits for many nodes, so the later
+        turns of a conversation do not repeat it."""
+        if not self._reads_former_keys(names) or self._without_former_hit.has_beginning_of(names):
             return False
-        return (yield from self._former_keys.may_have(names, self._probe(question, b"")))
+        lead = self._former_groups[0].looked_up
+        sample = Sample(lead, names[: lead.run_blocks], has_all_shards=False)
+        (first,) = yield from self._probe(question, b"").ask([sample])
+        return terrace.Status.OK in first.codes
 
     def _find_former(self, names: PageNames, wanted: range, probe: PromptProbe) -> Asks[Hit | None]:
         probe.place = None

@@ -111,7 +111,8 @@ class Caches:
         number = self._names.index(group.name)
         trailing = tree.trailing_pages(group.name) if number else 0
         rule = GroupRule(number, tree.page_tokens, trailing, full=not number)
-        looked_up = (own,) if tree.rank else suffixes
+        # The nodes know shared prefixes by the first shard, and all ranks must choose one home.
+        looked_up = tuple(dict.fromkeys((suffixes[0], own))) if tree.rank else suffixes
         return Group(
             group.name, device, group.layers, group.page_slots, page_bytes,
             own=terrace.Shards([terrace.Shard(namespace, own, pool)]),

@@ -1,4 +1,4 @@
-#include "storage/policy/requests/requested_units.h"
+#include "storage/policy/requested_units.h"
 
 #include <algorithm>
 
