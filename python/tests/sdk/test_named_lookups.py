@@ -201,6 +201,24 @@ def test_a_run_of_single_blocks_does_not_make_a_next_turn_ask_other_nodes(cluste
     assert sum(map(operator.ne, before, keys_by_node(cluster))) == 1
 
 
+def test_ranks_that_ask_for_the_first_shard_choose_one_home_behind_a_shared_prefix(cluster):
+    first, other = (Group(cluster.client(device="cpu"), "ranks", shards=3, run=4) for _ in range(2))
+    other.shards = terrace.Shards(other.shards.shards[::2])
+    first.store(range(20))
+    homes = []
+    for seed in range(1, 31):
+        names = names_of([*range(20), *range(100 * seed, 100 * seed + 20)])
+        lookups = (
+            rank.namespace.client.lookup_named(
+                [terrace.NamedPart(rank.shards, names)], seed=seed, counted=rank is first
+            )
+            for rank in (first, other)
+        )
+        (home,) = {each.wait().check().place[:8] for each in lookups}
+        homes.append(home)
+    assert len(set(homes)) >= min(2, len(cluster.nodes))
+
+
 def test_a_hit_within_the_first_run_has_a_lease(client):
     lead = Group(client, "short", run=16)
     lead.store(range(10))
