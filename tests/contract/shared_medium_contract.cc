@@ -197,7 +197,9 @@ TEST_P(SharedMediumContract, one_name_has_the_bytes_of_one_publisher) {
     threads.emplace_back([&, i] {
       SharedMedium* const mine = i % 2 == 0 ? one_.get() : other_.get();
       const std::string bytes(100'000, static_cast<char>('a' + i));
-      for (int n = 0; n < 10; ++n) EXPECT_TRUE(publish(mine, "objects/n/f/k.1", bytes).ok());
+      for (int n = 0; n < 10; ++n) {
+        EXPECT_EQ(publish(mine, "objects/n/f/k.1", bytes).to_string(), "OK");
+      }
     });
   }
   for (int n = 0; n < 50; ++n) {
