@@ -40,7 +40,7 @@ spec:
                 app.kubernetes.io/name: terrace
       containers:
       - name: terraced
-        image: registry.example.org/terrace:0.4.0
+        image: registry.example.org/terrace:0.5.0
         args:
         - --config
         - /etc/terrace/node.toml

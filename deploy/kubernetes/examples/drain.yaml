@@ -21,7 +21,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: drain
-        image: registry.example.org/terrace:0.4.0
+        image: registry.example.org/terrace:0.5.0
         command: [terrace]
         args:
         - cluster

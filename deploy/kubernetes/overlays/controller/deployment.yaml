@@ -32,7 +32,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: terrace-controller
-        image: registry.example.org/terrace:0.4.0
+        image: registry.example.org/terrace:0.5.0
         command: [terrace-controller]
         env:
         - name: TERRACE_CONTROLLER_LISTEN_HOST

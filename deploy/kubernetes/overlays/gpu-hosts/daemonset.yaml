@@ -12,7 +12,7 @@ spec:
       - {key: nvidia.com/gpu, operator: Exists}
       initContainers:
       - name: own-folders  # kubelet makes them for root, and fsGroup does not apply to a hostPath
-        image: registry.example.org/terrace:0.4.0
+        image: registry.example.org/terrace:0.5.0
         command: [chown, "741:741", /var/lib/terrace, /run/terrace-shm]
         securityContext:
           runAsNonRoot: false

@@ -8,7 +8,7 @@ spec:
       initContainers:
       - name: keeper
         restartPolicy: Always  # runs as long as the pod
-        image: registry.example.org/terrace:0.4.0
+        image: registry.example.org/terrace:0.5.0
         command: [terraced, --keeper, /run/terrace/keeper]
         startupProbe:  # the node would start a keeper of its own
           exec:
