@@ -50,8 +50,8 @@ class ModelTensors:
         kept, self._kept = self._kept or [], None
         if changed := [f"{each.module}.{each.key}" for each in kept if _put_back(each)]:
             raise Refusal(
-                f"a side pass has changed the model's tensor {changed[0]}, which compiled code "
-                "would misread. The connector has put it back"
+                f"an extra forward pass has changed the model's tensor {changed[0]}, which "
+                "compiled code would misread. The connector has put it back"
             )
 
 

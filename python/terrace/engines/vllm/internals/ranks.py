@@ -134,8 +134,9 @@ class Ranks:
             return usual(*given, **named)
         except Exception as error:
             log.exception(
-                "Terrace: %s has failed in a side pass. The worker ends, because the other ranks "
-                'would take data of its next batch. "side_pass": false avoids such passes', name,
+                "Terrace: %s has failed in an extra forward pass. The worker ends, because the "
+                'other ranks would take data of its next batch. "side_pass": false avoids such '
+                "passes", name,
             )  # fmt: skip
             raise SystemExit(1) from error
 

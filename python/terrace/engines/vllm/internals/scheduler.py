@@ -395,7 +395,7 @@ class Scheduler:
         from vllm.v1.request import Request as Theirs
 
         if len(tokens) >= self._config.model_config.max_model_len:
-            raise Refusal(f"side passes need a --max-model-len above {len(tokens)}")
+            raise Refusal(f"extra forward passes need a --max-model-len above {len(tokens)}")
         sampling = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=True)
         first = {"priority": -sys.maxsize, "arrival_time": 0.0}  # of all of vLLM's queues
         request = Theirs(request_id, list(tokens), sampling, None, cache_salt=request_id, **first)

@@ -76,7 +76,8 @@ def prefix_refusal(worker: Worker) -> str:
 
 def _first_unsupported(unsupported: dict[str, bool]) -> str:
     return next(
-        (f"side passes do not support {what}" for what, has in unsupported.items() if has), ""
+        (f"extra forward passes do not support {what}" for what, has in unsupported.items() if has),
+        "",
     )
 
 

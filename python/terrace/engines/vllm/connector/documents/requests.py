@@ -255,7 +255,7 @@ class DocumentRequests:
         stores = plan.store or (plan.method == "cachecraft" and documents.may_store)
         refusals = {
             self.refusal: bool(self.refusal),
-            "the side passes are still on probation; ask again later": not self._groups,
+            "the extra forward passes are still on probation; ask again later": not self._groups,
             "cacheclip needs the connector's option auxiliary_model": plan.method == "cacheclip"
             and not self._options.auxiliary_model,
             "the documents that it stores need more memory than document_mib, "

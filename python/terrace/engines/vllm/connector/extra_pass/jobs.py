@@ -67,7 +67,8 @@ class Budget:
         if (agreed := int(self._ranks.least(torch.tensor([own])))) < side.tokens_max:
             side.tokens_max = agreed
             log.warning(
-                "Terrace: for lack of memory, a side pass now has at most %d tokens", agreed
+                "Terrace: for lack of memory, an extra forward pass now has at most %d tokens",
+                agreed,
             )
 
     def renew(self, tokens: int) -> None:
@@ -165,12 +166,14 @@ class Jobs:
                 return next(job.steps, job) is not job
         except Stopped as error:
             self._statistics.add_error()
-            self._warnings.log(f"a side pass has failed, so vLLM computes its request: {error}")
+            self._warnings.log(
+                f"an extra forward pass has failed, so vLLM computes its request: {error}"
+            )
             if error.vote is Vote.REFUSED:
                 self.refusal = str(error)
             self._budget.recover(lacked_memory=error.vote is Vote.NO_MEMORY)
             job.released, job.filled = before
-            job.abandon(f"the side pass has failed: {error}")
+            job.abandon(f"the extra forward pass has failed: {error}")
             return False
 
     def close(self) -> None:

@@ -75,7 +75,7 @@ class OverlappedLoadJob:
         ids = self._ids[block : block + 1]
         stored = ReferenceKv(self._parts.side, ids)
         yield from self._run(block, block + 1)
-        stored.compare(ids, f"in a side pass at token {block * self._size}")
+        stored.compare(ids, f"in an extra forward pass at token {block * self._size}")
         stored.put_back()
         self._parts.ranks.all(True)  # raises if the check has failed on another rank
 

@@ -87,7 +87,9 @@ class Probation:
             return
         self._trials += 1
         if self._trials > _TRIALS_MAX:
-            raise Refusal(f"{_TRIALS_MAX} trials of the side passes have ended without a result")
+            raise Refusal(
+                f"{_TRIALS_MAX} trials of the extra forward passes have ended without a result"
+            )
         count = TRIAL_BLOCKS * self._engine.rules[0].block_tokens
         self._tokens = random.Random(1).choices(range(self._engine.vocabulary()), k=count)
         self.request = f"terrace-trial-{uuid.uuid4().hex}"

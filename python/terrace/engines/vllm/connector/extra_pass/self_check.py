@@ -85,7 +85,7 @@ class SelfCheck:
         for rows in torch.arange(len(self._tokens)).split(len(self._rows)):
             side.run(self._tokens, self._table, rows)
         ended = device.event()
-        self.reference.compare(self._blocks, "in a side pass")  # waits for the device
+        self.reference.compare(self._blocks, "in an extra forward pass")  # waits for the device
         self.token_seconds = began.elapsed_time(ended) / 1000 / len(self._tokens)
         self._compare("a prompt computed in parts")
 

@@ -77,7 +77,9 @@ class ExtraPassRunner:
         try:
             if is_second:
                 with self._ranks.together():
-                    what = 'restart vLLM with "side_pass": false. Since the first side pass'
+                    what = (
+                        'restart vLLM with "side_pass": false. Since the first extra forward pass'
+                    )
                     references[weights].compare(trial.table, what)
             elif trial.features:
                 self._set_up(trial, weights)
