@@ -127,13 +127,13 @@ std::vector<Option> shared_options(StoreConfig* s) {
                "Interval for reading what other nodes have written to the shared tier",
                &s->shared_list_period),
       duration("shared-sweep-period-ms",
-               "Interval for measuring the shared tier and evicting from it",
+               "Interval of the sweeps, which repair the shared tier and evict from it",
                &s->shared_sweep_period),
       duration("shared-generate-lease-ms",
                "Time until another node may compute the chunk of a node that died",
                &s->shared_generate_lease),
       duration("shared-grace-s",
-               "Time after its last use in which the sweeper does not evict a durable object",
+               "Time after its last use in which the shared tier does not evict a durable object",
                &s->shared_grace),
   };
 }

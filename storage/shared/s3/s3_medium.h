@@ -1,6 +1,6 @@
 // The shared tier's medium in a bucket of an S3 server that supports If-None-Match on PUT. Names
-// are keys. The requests of each call, and why they are safe: docs/design/storage.md, "On an S3
-// bucket".
+// are keys. The requests of each call, and why they are safe: docs/design/shared-tier.md, "On an
+// S3 bucket".
 //
 // Every call ends within three quarters of `timeout`, plus the time that its bytes need, with
 // kDeadlineExceeded when the server did not answer. Ages follow the server's clock, in seconds.
