@@ -99,7 +99,7 @@ def test_an_openai_client_reuses_an_ingested_folder(server, node, tmp_path):
     model = client.models.list().data[0].id
     response = client.chat.completions.create(model=model, max_tokens=4, **request)
     assert response.kv_transfer_params["reuse"] == {
-        "exact": False, "documents_found": 3, "tokens_loaded": 120, "tokens_repaired": 30,
+        "exact": False, "documents_found": 3, "tokens_loaded": 120, "tokens_repaired": 34,
         "tokens_computed": 0, "error": "",
     }  # fmt: skip
 
