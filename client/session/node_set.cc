@@ -46,10 +46,13 @@ NodeSet::NodeSet(const ClientConfig& config, std::vector<std::unique_ptr<Control
 }
 
 NodeSlot* NodeSet::add_slot(const std::string& endpoint, std::unique_ptr<ControlChannel> control) {
+  auto slot = std::make_unique<NodeSlot>();
+  slot->endpoint = endpoint;
+  slot->control = std::move(control);
+  slot->worker = std::make_unique<Worker>();
   const MutexLock lock(&mutex_);
-  slots_.push_back(std::make_unique<NodeSlot>(NodeSlot{static_cast<uint32_t>(slots_.size()),
-                                                       endpoint, std::move(control),
-                                                       std::make_unique<Worker>(), nullptr}));
+  slot->index = static_cast<uint32_t>(slots_.size());
+  slots_.push_back(std::move(slot));
   return by_endpoint_[endpoint] = slots_.back().get();
 }
 
