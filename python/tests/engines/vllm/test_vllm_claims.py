@@ -256,8 +256,15 @@ def test_a_request_ends_only_the_part_of_a_claim_that_it_shares(node):
         warm_up(engine)
         shared = fill_node(engine)[3][: DOCUMENT_TOKENS // 2]
         sent = engine.counters["blocks_second_save"]
+        # The prefix has no checkpoint, so the request waits only until its lookup has an answer.
+        node.freeze()
         engine.add(engine.request(shared + tokens(None, QUESTION_TOKENS), 2))
-        engine.until(lambda: engine.counters["second_save_waits"] > 0)
+        step_until(
+            lambda: engine.counters["second_save_waits"] > 0,
+            lambda: Engine.step(engine),  # the stepper's own steps would wait for the frozen node
+            "the request waits",
+        )
+        node.thaw()
         ending = engine.connector._scheduler._claims._second_saves.ending
         assert [len(claim.hashes) * RUN_TOKENS for claim in ending] == [len(shared)]
         engine.drain()
