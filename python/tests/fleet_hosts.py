@@ -23,6 +23,9 @@ from network import Network
 HOSTS = ("a", "b")
 CPUS = os.sched_getaffinity(0)
 NVME_BYTES = 64 << 20
+# LocalNode reserves a port only on the caller's loopback, so the kernel could give that port to
+# another socket of the node's host. This one is below the ports that the kernel gives out.
+CONTROL_PORT = 7410
 # A busy machine must not hide a node's answer.
 OPTIONS = {"always_load": True, "find_deadline": 5, "node_patience": 2, "prefill_deadline": 3}
 CONNECTOR = {
@@ -49,6 +52,7 @@ class HostNode(LocalNode):
         return f"{self.address}:{self.control_port}"
 
     def start(self):
+        self.control_port = CONTROL_PORT
         with self._network.on(self._host):
             super().start()
 

@@ -2,6 +2,7 @@
 
 import math
 import pathlib
+import random
 import signal
 import socket
 import subprocess
@@ -77,6 +78,14 @@ def test_a_malformed_selector_is_no_total_of_zero(selector):
 def test_free_ports_differ_and_are_released():
     assert len(set(ports.free_ports(20))) == 20
     socket.create_server((ports.LOOPBACK, ports.free_port())).close()
+
+
+def test_free_ports_do_not_follow_the_seed_of_the_process():
+    state, drawn = random.getstate(), set()
+    for _ in range(5):
+        random.setstate(state)
+        drawn.add(ports.free_port())
+    assert len(drawn) > 1
 
 
 def test_free_addresses_leave_room_for_the_ports_of_each_host():

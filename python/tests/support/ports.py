@@ -14,6 +14,8 @@ PORTS_PER_ADDRESS = 5
 # Below the ports that the kernel gives to other tests.
 _FIRST_PORTS = range(10_000, 30_000)
 _ATTEMPTS = 100
+# Engines seed the module's own generator, so all their processes would draw the same ports.
+_RANDOM = random.SystemRandom()
 
 
 @contextlib.contextmanager
@@ -25,9 +27,15 @@ def _bound(port: int = 0) -> Iterator[int]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns `count` different ports that are free now."""
-    with contextlib.ExitStack() as held:
-        return [held.enter_context(_bound()) for _ in range(count)]
+    """Returns a row of `count` ports that are free now, and that no bind to port 0 can take.
+
+    Raises AssertionError if it finds no such row.
+    """
+    for _ in range(_ATTEMPTS):
+        first = _RANDOM.choice(_FIRST_PORTS)
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
+            return [held.enter_context(_bound(port)) for port in range(first, first + count)]
+    raise AssertionError(f"no {count} free ports in a row")
 
 
 def free_port() -> int:
@@ -41,14 +49,8 @@ def free_addresses(count: int) -> list[str]:
     `terrace cluster init` derives a host's other ports from its address. Raises AssertionError if
     it finds no such rows.
     """
-    for _ in range(_ATTEMPTS):
-        first = random.choice(_FIRST_PORTS)
-        ports = range(first, first + PORTS_PER_ADDRESS * count)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
-            for port in ports:
-                held.enter_context(_bound(port))
-            return [f"{LOOPBACK}:{port}" for port in ports[::PORTS_PER_ADDRESS]]
-    raise AssertionError(f"no {PORTS_PER_ADDRESS * count} free ports in a row")
+    ports = free_ports(PORTS_PER_ADDRESS * count)
+    return [f"{LOOPBACK}:{port}" for port in ports[::PORTS_PER_ADDRESS]]
 
 
 @contextlib.contextmanager
