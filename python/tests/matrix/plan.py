@@ -91,9 +91,11 @@ class Setup:
 
     def oracle(self):
         """The engine without a connector whose answers this one must give. In bfloat16, two ranks
-        of vLLM alone differ from one rank by more than the comparison allows."""
-        same = self.scheduling == "two-ranks" and self.form != "plain"
-        return Setup(self.model, "host", "whole", "two-ranks" if same else "plain", self.form)
+        of vLLM alone differ from one rank by more than the comparison allows. The blocks that a
+        burst uses depend on the size of the batch."""
+        rounds_otherwise = self.scheduling == "two-ranks" and self.form != "plain"
+        same = rounds_otherwise or self.scheduling == "burst"
+        return Setup(self.model, "host", "whole", self.scheduling if same else "plain", self.form)
 
     def impossible(self, release):
         """Why this release of vLLM cannot run it."""
