@@ -33,6 +33,7 @@ set_target_properties(terrace_control_messages PROPERTIES DISABLE_PRECOMPILE_HEA
 # etcd client, and a message may be registered only once in a process.
 terrace_messages(controller_messages PROTOS controller.proto etcd.proto
                  SERVICES controller.proto etcd.proto)
+target_link_libraries(terrace_controller_messages PUBLIC terrace_control_messages)
 terrace_cold(terrace_controller_messages)
 
 terrace_library(proto SOURCES cluster_messages.cc fetch_items.cc field_count.cc fragment_map.cc message_kind.cc

@@ -12,6 +12,7 @@ namespace {
 constexpr uint8_t kPurgeLogVersion = 1;
 constexpr size_t kPurgedNameBytesMax = 128;  // of a tenant or a namespace, as on a node
 constexpr uint64_t kPurgeNumberMax = uint64_t{1} << 62;
+constexpr uint64_t kPurgeNumberStep = 1000;
 constexpr uint8_t kPurgeKeepsPinned = 1;
 constexpr uint8_t kPurgeOverwrites = 2;
 
@@ -59,7 +60,11 @@ Purge Purge::read(ByteReader* in) {
 }
 
 uint64_t next_purge_number(uint64_t highest, int64_t unix_s) {
-  return std::max(highest, static_cast<uint64_t>(std::max<int64_t>(unix_s, 0)) * 1'000'000) + 1;
+  return (std::max(highest, purge_stamp_at(unix_s)) / kPurgeNumberStep + 1) * kPurgeNumberStep;
+}
+
+uint64_t purge_stamp_at(int64_t unix_s) {
+  return static_cast<uint64_t>(std::max<int64_t>(unix_s, 0)) * 1'000'000;
 }
 
 bool PurgeLog::merge(const PurgeLog& other, Changes* changes) {

@@ -18,7 +18,8 @@ namespace terrace {
 /// Erases the objects of a tenant that were stored before it. Each field that is set narrows it.
 struct Purge {
   std::string tenant;
-  /// Above the numbers of the tenant's earlier purges, and at least the time in us since 1970.
+  /// Above the numbers of the tenant's earlier purges. If the command was confirmed, also above the
+  /// time in us since 1970.
   uint64_t number = 0;
   std::string ns{};       // with the namespaces of its runs
   std::string session{};  // as in Retention, like the next. A purge has at most one of the two
@@ -34,12 +35,16 @@ struct Purge {
   static Purge read(ByteReader* in);
 };
 
-/// The number for a new purge, if `highest` is the highest number or stamp that nodes report.
+/// The number for a new purge, if `highest` is the highest number or stamp that nodes report. It is
+/// a multiple of 1,000, which leaves room for the numbers of unordered_purge_number().
 uint64_t next_purge_number(uint64_t highest, int64_t unix_s);
-/// The stamp of what was stored at this time by a release without stamps.
-inline uint64_t purge_stamp_at(int64_t unix_s) {
-  return next_purge_number(0, unix_s) - 1;
+/// The same for a purge that the cluster's controller has not accepted. It is below every further
+/// result of next_purge_number(), so its stamp stands for no purge that the nodes have missed.
+inline uint64_t unordered_purge_number(uint64_t highest) {
+  return highest + 1;
 }
+/// The stamp of what was stored at this time by a release without stamps.
+uint64_t purge_stamp_at(int64_t unix_s);
 
 class PurgeLog {
  public:

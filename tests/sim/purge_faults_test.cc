@@ -22,7 +22,9 @@ enum class PurgeCanary : uint8_t {
   skips_holders,
   admits_all,
   forgets,
-  erases_all
+  erases_all,
+  no_proposal,
+  high_unordered_number
 };
 
 class PurgeWorld {
@@ -72,7 +74,9 @@ class PurgeWorld {
     std::set<size_t> nodes{}, answered{};
     bool has_holders = false;
     bool numbered = false;
-    uint64_t round = 0;  // replies of earlier rounds do not count
+    bool proposes = false;   // all nodes have answered, and the controller has not yet
+    bool unordered = false;  // the command has given the controller up
+    uint64_t round = 0;      // replies of earlier rounds do not count
   };
 
   static bool selects(const Purge& purge, const Object& object) {
@@ -227,26 +231,84 @@ class PurgeWorld {
     for (size_t n = 0; n < kNodes; ++n) {
       if (is_member(n)) command.nodes.insert(n);
     }
+    net_[kClient].side = 0;
+    // The operator works on one node's host. That node may have been removed, and be cut off.
+    if (const size_t n = random_.below(3 * kNodes); n < kNodes) {
+      command.nodes = {n};
+      net_[kClient].side = net_[n].side;
+    }
     if (!command.nodes.empty()) poll(&command);
   }
 
   void poll(Command* command) {
     if (net_.now() - command->begun > seconds(15)) return void(++seen["unconfirmed"]);
     if (command->answered == command->nodes && !command->numbered) {
-      command->purge.number = next_purge_number(command->earlier.newest("t"), 0);
-      begin_round(command, true);
-    } else if (command->answered == command->nodes && command->has_holders) {
+      choose_number(command);
+    } else if (command->answered == command->nodes && command->has_holders && !command->unordered) {
       command->confirmed = net_.now();
       return void(++seen["confirmed"]);
     }
     for (const size_t n : command->nodes) {
+      if (command->proposes) break;
       net_.send(kClient, n, [this, n, command, asked = *command] { answer(n, asked, command); });
     }
     net_.after(kClient, milliseconds(200), [this, command] { poll(command); });
   }
 
+  void choose_number(Command* command) {
+    const uint64_t highest = command->earlier.newest("t");
+    const uint64_t next = next_purge_number(highest, net_.now() / seconds(1));
+    command->unordered |= command->proposes && net_.now() - command->begun > seconds(3);
+    if (canary_ == PurgeCanary::no_proposal) {
+      command->purge.number = next;
+      return begin_round(command, true);
+    }
+    if (command->unordered) {
+      ++seen["unordered"];
+      const bool is_high = canary_ == PurgeCanary::high_unordered_number;
+      command->purge.number = is_high ? next : unordered_purge_number(highest);
+      return begin_round(command, true);
+    }
+    if (!std::exchange(command->proposes, true)) {
+      ++command->round;
+      command->purge.number = next;
+    }
+    const auto relay = static_cast<ptrdiff_t>(random_.below(command->nodes.size()));
+    propose(*std::next(command->nodes.begin(), relay), command);
+  }
+
+  /// Node `n` passes the call on. The command waits only for the calls with its present number.
+  void propose(size_t n, Command* command) {
+    const auto is_awaited = [command, round = command->round, number = command->purge.number] {
+      return command->round == round && command->purge.number == number;
+    };
+    const auto reply = [this, n, is_awaited](const SimNetwork::Action& action) {
+      net_.send(kController, n, [=, this] {
+        net_.send(n, kClient, [=] {
+          if (is_awaited()) action();
+        });
+      });
+    };
+    const auto decide = [this, command, reply, purge = command->purge,
+                         after = command->earlier.newest("t")] {
+      const uint64_t highest = stored_.newest("t");
+      if (highest < after) return;
+      if (purge.number <= highest) {
+        ++seen["refused proposal"];
+        return reply([=] { command->purge.number = next_purge_number(highest, 0); });
+      }
+      stored_.merge(PurgeLog(purge));
+      reply([command, later = stored_.after({{"t", after}})] {
+        command->earlier.merge(later);
+        begin_round(command, true);
+      });
+    };
+    net_.send(kClient, n, [=, this] { net_.send(n, kController, decide); });
+  }
+
   static void begin_round(Command* command, bool numbered) {
     ++command->round;
+    command->proposes = false;
     command->numbered = numbered;
     command->answered.clear();
     command->has_holders = false;
@@ -319,6 +381,7 @@ class PurgeWorld {
         if (auto next = members_->tick(net_.now())) members_->publish(record_ = *next);
       }
     } else {
+      net_[kClient].side = 0;
       for (size_t each = 0; each <= kController; ++each) {
         if (!net_[each].runs || (each < kNodes && !is_member(each))) restart(each);
         net_[each].side = 0;
@@ -350,8 +413,9 @@ TEST(PurgeFaults, the_invariants_hold) {
     for (const auto& [what, count] : world.seen) seen[what] += count;
   }
   if (one != nullptr) return;
-  for (const char* what : {"confirmed", "unconfirmed", "overtaken", "erased", "copy",
-                           "refused copy", "crash", "partition", "removed"}) {
+  for (const char* what :
+       {"confirmed", "unconfirmed", "overtaken", "erased", "copy", "refused copy", "crash",
+        "partition", "removed", "unordered", "refused proposal"}) {
     EXPECT_GT(seen[what], 0u) << what;
     RecordProperty(what, std::to_string(seen[what]));
   }
@@ -360,7 +424,8 @@ TEST(PurgeFaults, the_invariants_hold) {
 TEST(PurgeFaults, each_canary_fails) {
   for (const PurgeCanary canary :
        {PurgeCanary::fresh_stamps, PurgeCanary::skips_holders, PurgeCanary::admits_all,
-        PurgeCanary::forgets, PurgeCanary::erases_all}) {
+        PurgeCanary::forgets, PurgeCanary::erases_all, PurgeCanary::no_proposal,
+        PurgeCanary::high_unordered_number}) {
     uint64_t seed = 0;
     while (seed < 300 && PurgeWorld(seed, canary).run().empty()) ++seed;
     EXPECT_LT(seed, 300u) << "canary " << static_cast<int>(canary);

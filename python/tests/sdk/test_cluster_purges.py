@@ -8,12 +8,14 @@ import pathlib
 import shutil
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import terrace
 from cluster_rig import Cluster, Engine
 from coded_pool import TOKENS, CodedPool, computed
 from several_nodes import each_key
+from support.ports import closed_address
 from support.waiting import until
 from terrace.local_node import LocalNode
 
@@ -191,6 +193,40 @@ def test_a_new_controller_waits_for_an_absent_holder(tiers):
     until(lambda: tiers.purge("--cache-salt", "secret")["ok"], "the purge has ended")
     assert not tiers.media_with(marks)
     assert not any(each["pending_on"] for each in tiers.terrace("purge", "--list")["purges"])
+
+
+def seconds_of_purges(cluster):
+    """A purge's number, in millions."""
+    return [each["unix_s"] for each in cluster.terrace("purge", "--list")["purges"]]
+
+
+def test_simultaneous_purges_get_one_number_each(tiers):
+    for _ in range(3):
+        tiers.grow()
+    engine, salts = Engine(tiers), [f"salt-{each}" for each in range(24)]
+    for chat, salt in enumerate(salts):
+        engine.turn([chat], retention=terrace.Retention(cache_salt=salt))
+
+    def purge(salt):
+        return tiers.terrace("purge", "--cache-salt", salt, "--yes")
+
+    with ThreadPoolExecutor(len(salts)) as threads:
+        assert all(said["ok"] for said in threads.map(purge, salts))
+    assert all(engine.home_of(chat) is None for chat in range(len(salts)))
+    assert len(seconds_of_purges(tiers)) == len(salts)
+
+
+def test_a_node_without_its_controller_gets_no_stamp_for_a_purge_that_it_has_missed(tiers):
+    """With such a stamp, it could publish the purged objects to the shared tier."""
+    tiers.grow()
+    until(lambda: tiers.purge("--cache-salt", "secret")["ok"], "the purge has ended")
+    missed = max(seconds_of_purges(tiers))
+    with Cluster() as apart, closed_address() as controller:
+        apart.adopt(LocalNode("--dram-bytes", "8MiB", "--join", controller))
+        said = apart.terrace("--timeout-ms", "1500", "purge", "--cache-salt", "other", "--yes")
+        assert [each["node"] for each in said["failed_nodes"]] == ["controller"]
+        (second,) = seconds_of_purges(apart)
+    assert second < missed
 
 
 def test_an_autoscaled_host_leaves_by_itself():

@@ -99,6 +99,12 @@ class ControllerService final : public proto::Controller::Service {
     return to_grpc(allowed.ok() ? members_()->sync_purges(*request, reply) : allowed);
   }
 
+  grpc::Status ProposePurges(grpc::ServerContext* call, const proto::PurgeProposal* request,
+                             proto::PurgeProposalReply* reply) override {
+    const Status allowed = admit(*call, &calls_->sync_purges);
+    return to_grpc(allowed.ok() ? members_()->propose_purges(*request, reply) : allowed);
+  }
+
   grpc::Status SyncTenants(grpc::ServerContext* call, const proto::SyncTenantsRequest* request,
                            proto::SyncTenantsReply* reply) override {
     const Status allowed = admit(*call, &calls_->sync_tenants);

@@ -192,6 +192,37 @@ Status MemberRegistry::sync_purges(const proto::SyncPurgesRequest& request,
   return ok_status();
 }
 
+Status MemberRegistry::propose_purges(const proto::PurgeProposal& request,
+                                      proto::PurgeProposalReply* reply) {
+  const std::string& tenant = request.tenant();
+  TERRACE_ASSIGN_OR_RETURN(const PurgeLog proposed, PurgeLog::decode(request.purges()));
+  const uint64_t number = proposed.newest(tenant);
+  const auto belongs = [&](const Purge& its) {
+    return its.tenant == tenant && its.number == number;
+  };
+  if (proposed.empty() || !proposed.floors().empty() ||
+      !std::ranges::all_of(proposed.purges(), belongs)) {
+    return error(StatusCode::kInvalidArgument,
+                 "a proposal needs purges of tenant \"" + tenant + "\" that have one number");
+  }
+  Lock lock(mutex_);
+  TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
+  if (!reply->leader().empty()) return ok_status();
+  const PurgeLog& all = purges_.stored;
+  if (all.newest(tenant) < request.after()) {
+    return error(StatusCode::kUnavailable,
+                 "the nodes have not yet sent it the earlier purges of tenant \"" + tenant + "\"");
+  }
+  reply->set_highest(std::max(all.newest(tenant), accepted_[tenant]));
+  if (number <= reply->highest()) return ok_status();
+  accepted_[tenant] = number;
+  purges_.unstored.merge(proposed);
+  TERRACE_RETURN_IF_ERROR(await_store("purges", &lock));
+  reply->set_accepted(true);
+  reply->set_purges(all.of_tenant(tenant).after({{tenant, request.after()}}).encode());
+  return ok_status();
+}
+
 Status MemberRegistry::sync_tenants(const proto::SyncTenantsRequest& request,
                                     proto::SyncTenantsReply* reply) {
   TERRACE_ASSIGN_OR_RETURN(const TenantRules theirs, TenantRules::decode(request.rules()));

@@ -20,6 +20,8 @@ namespace proto {
 class ClusterStatusReply;
 class HeartbeatReply;
 class HeartbeatRequest;
+class PurgeProposal;
+class PurgeProposalReply;
 class SetNodeStateRequest;
 class SyncPurgesReply;
 class SyncPurgesRequest;
@@ -50,6 +52,8 @@ class MemberRegistry {
   Status set_state(const proto::SetNodeStateRequest& request, proto::ClusterStatusReply* reply);
   /// Blocks likewise until the purges are stored. kInvalidArgument: they are no log.
   Status sync_purges(const proto::SyncPurgesRequest& request, proto::SyncPurgesReply* reply);
+  /// The same for new purges. kInvalidArgument also if they differ in tenant or number.
+  Status propose_purges(const proto::PurgeProposal& request, proto::PurgeProposalReply* reply);
   /// The same for the rules of tenants. kResourceExhausted: they would exceed their size.
   Status sync_tenants(const proto::SyncTenantsRequest& request, proto::SyncTenantsReply* reply);
 
@@ -102,6 +106,7 @@ class MemberRegistry {
   uint64_t term_ = 0;                       // for which they were loaded
   std::string encoded_view_;                // made once for all replies
   Merged<PurgeLog> purges_;
+  PurgeLog::Numbers accepted_;  // of the latest proposals, which the store may not have yet
   Merged<TenantRules> tenants_;
   QuotaLedger quotas_;
   uint64_t merges_ = 0;  // into `unstored` of either

@@ -33,15 +33,19 @@ void add_progress(const PurgeProgress& its, proto::PurgeReply* reply) {
   if (!its.failure.ok()) reply->set_failure(its.failure.message());
   if (!its.unowned_folder.empty()) reply->set_unowned_folder(its.unowned_folder);
 }
+
+std::unique_ptr<RemoteController> joined_controller(const NodeConfig& config) {
+  if (config.join.empty()) return nullptr;
+  return std::make_unique<RemoteController>(config, joined_controllers(config));
+}
 }  // namespace
 
 NodePurges::NodePurges(const NodeConfig& config, Loop* loop, Purger* purger)
     : directory_(config.store.data_directory),
       loop_(loop),
       purger_(purger),
-      controller_(config.join.empty()
-                      ? nullptr
-                      : std::make_unique<RemoteController>(config, joined_controllers(config))) {
+      controller_(joined_controller(config)),
+      proposal_controller_(joined_controller(config)) {
   if (controller_ != nullptr) purger_->guard().hears_all_purges();
 }
 
@@ -115,6 +119,17 @@ void NodePurges::learn(const PurgeLog& news) {
   if (count > kLoggedPurgesMax) log_info("event=purge further={}", count - kLoggedPurgesMax);
   purger_->learn(news);
   if (!news.empty()) start_thread();
+}
+
+Status NodePurges::propose(const proto::PurgeProposal& request,
+                           const std::function<bool()>& is_abandoned,
+                           proto::PurgeProposalReply* reply) {
+  const MutexLock lock(&proposal_mutex_);
+  if (proposal_controller_ == nullptr) {
+    return error(StatusCode::kFailedPrecondition, "it has no controller: see its option join");
+  }
+  if (is_abandoned()) return error(StatusCode::kCancelled, "the command waits no longer");
+  return proposal_controller_->propose_purges(request, kPurgeSyncTimeout, reply);
 }
 
 uint64_t NodePurges::carried_out() {

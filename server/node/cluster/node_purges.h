@@ -23,6 +23,8 @@ namespace terrace {
 class Purger;
 class RemoteController;
 namespace proto {
+class PurgeProposal;
+class PurgeProposalReply;
 class PurgeReply;
 class SyncPurgesReply;
 }  // namespace proto
@@ -44,6 +46,11 @@ class NodePurges {
   void report(const std::string& tenant, const PurgeLog& watched, proto::PurgeReply* reply);
   /// Fills in the tenant's purges or, if `brief`, the digest of all. Any thread.
   void list(const std::string& tenant, bool brief, proto::PurgeReply* reply) const;
+  /// Passes a command's call to the controller, one call at a time. Blocks. Any thread. Errors as
+  /// RemoteController. kFailedPrecondition: the node joins no cluster. kCancelled: `is_abandoned`
+  /// has returned true after the wait for other calls.
+  Status propose(const proto::PurgeProposal& request, const std::function<bool()>& is_abandoned,
+                 proto::PurgeProposalReply* reply);
   /// For heartbeats: the digest of the purges whose objects the node has erased.
   uint64_t carried_out();
   /// Why purges do not end, or are not saved.
@@ -76,6 +83,10 @@ class NodePurges {
   const std::shared_ptr<bool> alive_ = std::make_shared<bool>();
   std::atomic<bool> informed_{false};
   uint64_t carried_out_ = 0;
+
+  Mutex proposal_mutex_;
+  /// Like `controller_`, which only the thread uses.
+  const std::unique_ptr<RemoteController> proposal_controller_ TERRACE_GUARDED_BY(proposal_mutex_);
 
   // Of the thread.
   FaultLog sync_faults_{"purges_synced"};

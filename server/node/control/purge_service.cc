@@ -41,4 +41,13 @@ Status answer_purge(const NodeContext& context, const grpc::ServerContext& call,
   reply->set_index_endpoint(named_index_endpoint(*context.config));
   return ok_status();
 }
+
+Status answer_purge_proposal(const NodeContext& context, const grpc::ServerContext& call,
+                             proto::PurgeProposal request, proto::PurgeProposalReply* reply) {
+  std::string tenant;
+  TERRACE_RETURN_IF_ERROR(authenticate(context, call, request.tenant(), &tenant));
+  request.set_tenant(tenant);  // the controller refuses the purges of any other one
+  return context.purges->propose(
+      request, [&call] { return call.IsCancelled(); }, reply);
+}
 }  // namespace terrace

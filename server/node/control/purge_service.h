@@ -1,4 +1,4 @@
-// The call Purge of proto/tiers.proto. Runs on a gRPC thread.
+// The calls Purge and ProposePurges of proto/tiers.proto. They run on a gRPC thread.
 #pragma once
 #include "proto/tiers.pb.h"
 #include "server/node/requests/session.h"
@@ -13,4 +13,7 @@ namespace terrace {
 /// are those of another tenant.
 Status answer_purge(const NodeContext& context, const grpc::ServerContext& call,
                     const proto::PurgeRequest& request, proto::PurgeReply* reply);
+/// Errors as authenticate() and NodePurges::propose().
+Status answer_purge_proposal(const NodeContext& context, const grpc::ServerContext& call,
+                             proto::PurgeProposal request, proto::PurgeProposalReply* reply);
 }  // namespace terrace

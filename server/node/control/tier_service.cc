@@ -100,6 +100,10 @@ class TierService final : public proto::TierAdmin::Service {
     reply->set_node_id(node_id_);
     return to_grpc(result);
   }
+  grpc::Status ProposePurges(grpc::ServerContext* call, const proto::PurgeProposal* request,
+                             proto::PurgeProposalReply* reply) override {
+    return to_grpc(answer_purge_proposal(*context_, *call, *request, reply));
+  }
   grpc::Status Verify(grpc::ServerContext* call, const proto::VerifyRequest* request,
                       grpc::ServerWriter<proto::VerifyProgress>* writer) override {
     return to_grpc(verify(*call, *request, writer));

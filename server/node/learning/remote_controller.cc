@@ -129,6 +129,11 @@ Status RemoteController::sync_purges(const proto::SyncPurgesRequest& request, Na
   return ask_leader(&proto::Controller::Stub::SyncPurges, timeout, request, reply);
 }
 
+Status RemoteController::propose_purges(const proto::PurgeProposal& request, Nanos timeout,
+                                        proto::PurgeProposalReply* reply) {
+  return ask_leader(&proto::Controller::Stub::ProposePurges, timeout, request, reply);
+}
+
 void RemoteController::stop() {
   const std::lock_guard lock(mutex_);
   stopping_ = true;

@@ -20,6 +20,8 @@ namespace terrace {
 namespace proto {
 class HeartbeatReply;
 class HeartbeatRequest;
+class PurgeProposal;
+class PurgeProposalReply;
 class SyncPurgesReply;
 class SyncPurgesRequest;
 class SyncTenantsReply;
@@ -37,6 +39,8 @@ class RemoteController final : public FleetController {
   /// The same, with a wait of `timeout`.
   Status sync_purges(const proto::SyncPurgesRequest& request, Nanos timeout,
                      proto::SyncPurgesReply* reply);
+  Status propose_purges(const proto::PurgeProposal& request, Nanos timeout,
+                        proto::PurgeProposalReply* reply);
   void stop() override;
 
  private:

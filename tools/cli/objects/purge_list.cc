@@ -35,6 +35,7 @@ std::string selection_of(const PurgeRow& row) {
 
 std::string utc_of(uint64_t number) {
   const auto unix_s = static_cast<time_t>(number / 1'000'000);
+  if (unix_s == 0) return "unknown";  // a tenant's first purge, which no controller has accepted
   tm parts{};
   std::array<char, 64> text{};
   return {text.data(), strftime(text.data(), text.size(), "%F %T", gmtime_r(&unix_s, &parts))};

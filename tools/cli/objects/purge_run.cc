@@ -18,6 +18,7 @@ namespace terrace {
 namespace {
 constexpr milliseconds kPurgePollFirst{10};
 constexpr milliseconds kPurgePollMax{500};
+constexpr milliseconds kProposalPause{100};  // after a failure
 /// A purge gets a new number if another one of its tenant has overtaken it on a node.
 constexpr int kPurgeNumbersMax = 20;
 /// So many purges share a number. They must be few beside a full log, which drops whole numbers.
@@ -95,35 +96,102 @@ class PurgeRun {
     outcome_.unconfirmed.emplace(who, error(StatusCode::kUnavailable, name + why));
   }
 
+  /// What the nodes know of the tenant's purges.
+  struct Survey {
+    uint64_t highest = 0;  // number or stamp
+    std::vector<std::string> nodes;
+    bool all_join = true;  // a cluster with a controller
+  };
+
   /// A node gets the tenant's earlier purges with new ones, because its stamp stands for them all.
   /// If all nodes have the same purges, none needs them.
-  void choose_number() {
+  Survey survey_nodes() {
     proto::PurgeRequest request;
     request.set_tenant(batch_.front().tenant);
     request.set_brief(true);
+    Survey survey;
     std::set<uint64_t> digests;
     bool unknown = false;  // a node of an earlier release gives no digest
-    levelled_.clear();
     for (const auto& [node, reply] : ask(nodes_, request)) {
-      number_ = std::max(number_, reply.stamp());
+      survey.highest = std::max(survey.highest, reply.stamp());
+      survey.nodes.push_back(node);
+      survey.all_join &= reply.joins();
       digests.insert(reply.digest());
       unknown |= !reply.has_digest();
-      levelled_.insert(node);
-    }
-    if (digests.size() > 1 || unknown) levelled_.clear();
-    number_ = next_purge_number(number_, unix_seconds());
-    watched_ = {};
-    for (Purge purge : batch_) {
-      purge.number = number_;
-      watched_.merge(PurgeLog(purge));
     }
     earlier_.reset();
+    levelled_.clear();
+    if (digests.size() <= 1 && !unknown) {
+      levelled_.insert(survey.nodes.begin(), survey.nodes.end());
+    } else if (survey.all_join) {
+      // The node with the highest number may have failed since.
+      survey.highest = earlier_purges().newest(batch_.front().tenant);
+    }
+    return survey;
+  }
+
+  void choose_number() {
+    const Survey survey = survey_nodes();
     latest_.clear();
     failing_since_.clear();
     holders_.reset();
+    from_controller_ = {};
+    set_number(next_purge_number(std::max(number_, survey.highest), unix_seconds()));
+    if (!survey.all_join || survey.nodes.empty()) return;
+    if (!outcome_.unconfirmed.contains(kControllerName) && await_controller(survey)) return;
+    set_number(unordered_purge_number(survey.highest));
   }
 
-  const std::string& earlier_purges() {
+  void set_number(uint64_t number) {
+    number_ = number;
+    watched_ = {};
+    for (Purge purge : batch_) {
+      purge.number = number;
+      watched_.merge(PurgeLog(purge));
+    }
+  }
+
+  /// Lets the controller store the purges before any node gets them, so that all nodes get a
+  /// tenant's purges in one order. False: the command has given the controller up.
+  bool await_controller(const Survey& survey) {
+    const Nanos begun = clock_.now();
+    for (size_t failures = 0;; ++failures) {
+      const Status stored = propose(survey.nodes[failures % survey.nodes.size()], survey.highest);
+      // A node or a controller of 0.4.0 takes the purges in any order.
+      if (stored.ok() || stored.code() == StatusCode::kUnimplemented) return true;
+      if (clock_.now() - begun >= milliseconds(globals_.timeout_ms)) {
+        give_up_controller(stored.message());
+        return false;
+      }
+      pause_for(kProposalPause);
+    }
+  }
+
+  /// Raises the number until the controller accepts it. Each refusal means that it has accepted the
+  /// purges of another command.
+  Status propose(const std::string& node, uint64_t after) {
+    while (true) {
+      proto::PurgeProposal request;
+      request.set_tenant(batch_.front().tenant);
+      request.set_purges(watched_.encode());
+      request.set_after(after);
+      TERRACE_ASSIGN_OR_RETURN(
+          const proto::PurgeProposalReply reply,
+          admin_call<proto::TierAdmin>(globals_, node, request,
+                                       &proto::TierAdmin::Stub::ProposePurges));
+      if (reply.accepted()) {
+        TERRACE_ASSIGN_OR_RETURN(from_controller_, PurgeLog::decode(reply.purges()));
+        return ok_status();
+      }
+      set_number(next_purge_number(reply.highest(), unix_seconds()));
+    }
+  }
+
+  void give_up_controller(const std::string& why) {
+    give_up(kControllerName, why + "; only it knows which other nodes have objects");
+  }
+
+  const PurgeLog& earlier_purges() {
     if (earlier_) return *earlier_;
     proto::PurgeRequest request;
     request.set_tenant(batch_.front().tenant);
@@ -133,7 +201,7 @@ class PurgeRun {
       if (its.ok()) all.merge(*its);
       if (!its.ok()) give_up(node, its.status().message());
     }
-    return earlier_.emplace(all.encode());
+    return earlier_.emplace(std::move(all));
   }
 
   /// False: the purges need a higher number.
@@ -147,7 +215,9 @@ class PurgeRun {
       if (open.empty()) break;
       bool needs_earlier = false;
       for (const std::string& node : open) needs_earlier |= levelled_.insert(node).second;
-      if (needs_earlier) request.set_purges(earlier_purges());
+      PurgeLog before = from_controller_;
+      if (needs_earlier) before.merge(earlier_purges());
+      request.set_purges(before.encode());
       for (const auto& [node, reply] : ask(open, request)) take(node, reply);
       if (std::ranges::any_of(latest_, [](const auto& each) { return each.second.overtaken(); })) {
         return false;
@@ -194,7 +264,7 @@ class PurgeRun {
     if (reply.has_holders() && !holders_) add_holders(reply.holders());
     const std::string& unstored = reply.controller_failure();
     if (awaits_controller(reply) && !unstored.empty() && persists(kControllerName, unstored)) {
-      give_up(kControllerName, unstored + "; only it knows which other nodes have objects");
+      give_up_controller(unstored);
     }
     if (!persists(node, reply.failure())) return;
     give_up(node, reply.failure());
@@ -256,7 +326,8 @@ class PurgeRun {
   std::string unowned_folder_;
   // Of the present number.
   PurgeLog watched_;
-  std::optional<std::string> earlier_;               // an encoded log
+  std::optional<PurgeLog> earlier_;                  // of all nodes
+  PurgeLog from_controller_;                         // those that follow them
   std::set<std::string> levelled_;                   // the nodes that have the earlier purges
   std::map<std::string, proto::PurgeReply> latest_;  // of the nodes that have not failed
   std::map<std::string, Nanos> failing_since_;
