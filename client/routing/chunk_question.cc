@@ -36,35 +36,34 @@ std::unique_ptr<ChunkQuestion> ChunkQuestion::of(std::span<const SearchPart> par
   for (const SearchPart& part : checkpoints) {
     if (!question.add(part)) return nullptr;
   }
-  if (question.messages_.empty()) return nullptr;
+  if (question.groups_.empty()) return nullptr;
   return std::make_unique<ChunkQuestion>(std::move(question));
 }
 
-/// False: no message can have the part.
+/// False: the part has no names.
 bool ChunkQuestion::add(const SearchPart& part) {
   if (!part.named) return false;
   const size_t blocks =
       std::min(blocks_in_run(part, grid_) + part.checkpoint_blocks, part.named->names->size());
   const size_t shards_max = kKeysPerRequestMax / (blocks * objects_per_chunk(part));
-  if (shards_max == 0) return false;
-  const bool fits_last = part.further_shard && !messages_.empty() &&
-                         messages_.back().part.ns == part.ns &&
-                         messages_.back().part.named->names == part.named->names &&
-                         messages_.back().suffixes.size() < shards_max;
+  const bool fits_last = part.further_shard && !groups_.empty() &&
+                         groups_.back().part.ns == part.ns &&
+                         groups_.back().part.named->names == part.named->names &&
+                         groups_.back().suffixes.size() < shards_max;
   if (!fits_last) {
-    messages_.push_back({part.without_keys(), {}});
-    messages_.back().part.named = part.named;
+    groups_.push_back({part.without_keys(), {}, shards_max == 0});
+    groups_.back().part.named = part.named;
   }
-  messages_.back().suffixes.push_back(part.named->suffix);
+  groups_.back().suffixes.push_back(part.named->suffix);
   return true;
 }
 
 RunRange ChunkQuestion::runs_from(size_t stored, size_t expected) const {
   size_t fitting = kKeysPerRequestMax;
   size_t all_bytes = 0;  // for a run
-  for (const Message& message : messages_) {
-    const size_t name_bytes = sizeof(uint32_t) + message.part.named->longest_name;
-    const size_t bytes = blocks_in_run(message.part, grid_) * name_bytes;
+  for (const Group& group : groups_) {
+    const size_t name_bytes = sizeof(uint32_t) + group.part.named->longest_name;
+    const size_t bytes = blocks_in_run(group.part, grid_) * name_bytes;
     all_bytes += bytes;
     fitting = std::min({fitting, kNamesBytesMax / bytes, kAllNamesBytesMax / all_bytes});
   }
@@ -73,19 +72,37 @@ RunRange ChunkQuestion::runs_from(size_t stored, size_t expected) const {
   return {std::min(first, grid_.runs), std::min(first + fitting, grid_.runs)};
 }
 
-std::vector<size_t> ChunkQuestion::write(size_t message, RunRange runs,
+std::vector<ChunkMessage> ChunkQuestion::messages(RunRange runs) const {
+  std::vector<ChunkMessage> messages;
+  for (size_t group = 0; group < groups_.size(); ++group) {
+    const SearchPart& part = groups_[group].part;
+    const size_t objects = objects_per_chunk(part);
+    const size_t end = grid_.blocks_for(part, runs.end - 1).end;
+    const size_t names_max = groups_[group].is_split ? kKeysPerRequestMax / objects : end;
+    size_t first = grid_.blocks_for(part, runs.first).first;
+    do {
+      const BlockRange names{first, std::min(first + names_max, end)};
+      messages.push_back({group, names, objects > 1});
+      first = names.end;
+    } while (first < end);
+  }
+  return messages;
+}
+
+std::vector<size_t> ChunkQuestion::write(const ChunkMessage& message, RunRange runs,
                                          std::span<const ChunkKey> run_keys,
                                          proto::ChunksBehindRuns* out) const {
-  const SearchPart& part = messages_[message].part;
-  const std::vector<std::string>& shards = messages_[message].suffixes;
-  const BlockRange all{grid_.blocks_for(part, runs.first).first,
-                       grid_.blocks_for(part, runs.end - 1).end};
+  const SearchPart& part = groups_[message.group].part;
+  const std::vector<std::string>& shards = groups_[message.group].suffixes;
+  const BlockRange all = message.names;
   ByteWriter names;
   for (size_t block = all.first; block < all.end; ++block) names.text((*part.named->names)[block]);
   ByteWriter ranges;
   std::vector<size_t> infos;
   for (size_t run = runs.first; run < runs.end; ++run) {
-    const BlockRange blocks = grid_.blocks_for(part, run);
+    const BlockRange needed = grid_.blocks_for(part, run);
+    const BlockRange blocks{std::clamp(needed.first, all.first, all.end),
+                            std::clamp(needed.end, all.first, all.end)};
     ranges.u32(static_cast<uint32_t>(blocks.first - all.first));
     ranges.u32(static_cast<uint32_t>(blocks.size()));
     infos.push_back(blocks.size() * objects_per_chunk(part) * shards.size());
@@ -96,22 +113,39 @@ std::vector<size_t> ChunkQuestion::write(size_t message, RunRange runs,
   out->set_names(names.take());
   out->set_ranges(ranges.take());
   out->set_suffixes(suffixes.take());
-  out->set_with_cold(objects_per_chunk(part) > 1);
+  out->set_with_cold(message.with_cold);
   out->set_fingerprint(pack_keys({&part.named->ns->digest, 1}));
   out->set_salt(part.named->tenant);
   return infos;
 }
 
+ChunkAnswer::ChunkAnswer(RunRange asked, std::span<const ChunkMessage> messages)
+    : asked_(asked), awaited_(messages.size()) {
+  for (const ChunkMessage& message : messages) replies_.push_back({message});
+}
+
 void ChunkAnswer::take(size_t message, std::optional<uint32_t> run, std::vector<KeyInfo> infos) {
   --awaited_;
-  if (run) replies_[message] = {asked_.first + *run, std::move(infos)};
+  if (!run) return;
+  replies_[message].run = asked_.first + *run;
+  replies_[message].infos = std::move(infos);
 }
 
 std::optional<std::vector<KeyInfo>> ChunkAnswer::infos_of(size_t run) const {
   std::vector<KeyInfo> infos;
-  for (const Reply& reply : replies_) {
+  // Each reply of a split shard ends with its cold parts, and all of those follow the last reply's
+  // chunks. This moves nothing in a group with one reply.
+  std::vector<KeyInfo> second_halves;
+  for (size_t i = 0; i < replies_.size(); ++i) {
+    const Reply& reply = replies_[i];
     if (reply.run != run) return std::nullopt;
-    infos.insert(infos.end(), reply.infos.begin(), reply.infos.end());
+    const auto half =
+        reply.infos.end() - (reply.message.with_cold ? std::ssize(reply.infos) / 2 : 0);
+    infos.insert(infos.end(), reply.infos.begin(), half);
+    second_halves.insert(second_halves.end(), half, reply.infos.end());
+    if (i + 1 < replies_.size() && replies_[i + 1].message.group == reply.message.group) continue;
+    infos.insert(infos.end(), second_halves.begin(), second_halves.end());
+    second_halves.clear();
   }
   return infos;
 }

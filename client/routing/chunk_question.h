@@ -21,42 +21,52 @@ struct RunRange {
   size_t first = 0, end = 0;
 };
 
+/// What one message of a ChunkQuestion asks for.
+struct ChunkMessage {
+  size_t group = 0;  // of shards. Consecutive messages of one group have a single shard
+  BlockRange names;
+  bool with_cold = false;
+};
+
 /// It takes several messages if its chunks are many, or in several namespaces.
 class ChunkQuestion {
  public:
   /// `parts`: as for PromptRuns. `checkpoints`: as for CheckpointParts. Null: there is nothing
-  /// to ask, or a part has no names, or one shard has too many chunks for a message.
+  /// to ask, or a part has no names.
   static std::unique_ptr<ChunkQuestion> of(std::span<const SearchPart> parts,
                                            std::span<const SearchPart> checkpoints,
                                            const RunGrid& grid);
 
-  size_t messages() const { return messages_.size(); }
-  NamespaceId namespace_of(size_t message) const { return messages_[message].part.ns; }
+  std::vector<ChunkMessage> messages(RunRange runs) const;
+  NamespaceId namespace_of(const ChunkMessage& message) const {
+    return groups_[message.group].part.ns;
+  }
   /// As many runs as the messages take, of those in which a hit may end. The hit has at least
   /// `stored` runs, and probably `expected`.
   RunRange runs_from(size_t stored, size_t expected) const;
   /// Sets all but the id of the namespace. `run_keys`: of all runs, in the first shard. Returns for
   /// each of the runs how many infos an answer has.
-  std::vector<size_t> write(size_t message, RunRange runs, std::span<const ChunkKey> run_keys,
-                            proto::ChunksBehindRuns* out) const;
+  std::vector<size_t> write(const ChunkMessage& message, RunRange runs,
+                            std::span<const ChunkKey> run_keys, proto::ChunksBehindRuns* out) const;
 
  private:
-  struct Message {
+  /// Shards that are asked for together.
+  struct Group {
     SearchPart part;  // its first shard, without keys
     std::vector<std::string> suffixes;
+    bool is_split = false;  // the chunks of its only shard exceed a message
   };
   explicit ChunkQuestion(const RunGrid& grid) : grid_(grid) {}
   bool add(const SearchPart& part);
 
   RunGrid grid_;
-  std::vector<Message> messages_;
+  std::vector<Group> groups_;
 };
 
 /// Collects a node's replies to the messages of a ChunkQuestion.
 class ChunkAnswer {
  public:
-  ChunkAnswer(RunRange asked, size_t messages)
-      : asked_(asked), replies_(messages), awaited_(messages) {}
+  ChunkAnswer(RunRange asked, std::span<const ChunkMessage> messages);
   bool was_asked_for(size_t run) const { return run >= asked_.first && run < asked_.end; }
   bool is_awaited() const { return awaited_ > 0; }
   /// `run`: the one that the node has named, as an index of the asked ones.
@@ -67,8 +77,9 @@ class ChunkAnswer {
 
  private:
   struct Reply {
-    std::optional<size_t> run;
-    std::vector<KeyInfo> infos;
+    ChunkMessage message;
+    std::optional<size_t> run{};
+    std::vector<KeyInfo> infos{};
   };
   RunRange asked_;
   std::vector<Reply> replies_;

@@ -242,16 +242,18 @@ void ClusterSearch::ask_for_chunks(uint32_t node, RunRange runs) {
   if (runs.first == runs.end) return;
   const ChunkQuestion& question = *query_.chunks;
   const SearchPart& lead = query_.parts[0];
-  const auto answer = std::make_shared<ChunkAnswer>(runs, question.messages());
+  const std::vector<ChunkMessage> messages = question.messages(runs);
+  const auto answer = std::make_shared<ChunkAnswer>(runs, messages);
   asked_[node].chunks = answer;
-  for (size_t message = 0; message < question.messages(); ++message) {
+  for (size_t message = 0; message < messages.size(); ++message) {
     auto request = std::make_shared<proto::LookupRequest>();
     request->set_lease_ms(query_.lease_ms);
     request->set_uncounted(true);
-    std::vector<size_t> keys = question.write(message, runs, lead.keys, request->mutable_chunks());
+    std::vector<size_t> keys =
+        question.write(messages[message], runs, lead.keys, request->mutable_chunks());
     const auto run = std::make_shared<std::optional<uint32_t>>();
     ClientOp::Head head = head_;
-    head.ns = question.namespace_of(message);
+    head.ns = question.namespace_of(messages[message]);
     head.node = nodes_.slots[node];
     context_.operations->submit_part(
         make_chunk_search(std::move(request), lead.ns, std::move(keys), run), head,

@@ -27,7 +27,12 @@ PROMPT_BLOCKS_MAX = 1024
 RING_BYTES = 16 << 20
 SYSTEM_PROMPT_BLOCKS = 22
 # The blocks of a run, and the last blocks that a prefix needs of each further KV cache group.
-MODELS = {"dense": (4, ()), "window": (4, (16, 16, 16)), "state": (1, (1, 1))}
+MODELS = {
+    "dense": (4, ()),
+    "window": (4, (16, 16, 16)),
+    "long-window": (4, (600,)),  # more keys than a message has, as with pages of one token
+    "state": (1, (1, 1)),
+}
 
 
 def prefix_of(codes: Sequence[int]) -> int:

@@ -22,7 +22,8 @@ NAMED_WITHIN_S = 60
 WELL_WITHIN_S = 90
 LOOKUPS = 'terrace_server_operations_total{op="lookup"}'
 ROUND_TRIP_S = 0.2  # far longer than any work of a lookup
-KINDS_OF_ENGINES = {"model": "dense"}, {"model": "window"}, {"model": "state"}, {"is_rank": True}
+MODELS = "dense", "window", "long-window", "state"
+KINDS_OF_ENGINES = *({"model": model} for model in MODELS), {"is_rank": True}
 NUMBERS = itertools.count()
 
 

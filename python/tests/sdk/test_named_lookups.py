@@ -17,7 +17,8 @@ BLOCK_BYTES = 64
 BLOCKS_MAX = 256
 DEADLINE_SECONDS = 30
 KEYS_LOOKED_UP = "terrace_server_lookup_keys_total"
-MEMORY = (ctypes.c_char * (BLOCKS_MAX * BLOCK_BYTES))()
+POOL_BLOCKS = 4096
+MEMORY = (ctypes.c_char * (POOL_BLOCKS * BLOCK_BYTES))()
 
 
 class Group:
@@ -29,7 +30,7 @@ class Group:
         self.namespace = client.namespace(name, model)
         if run:
             self.namespace.open_runs(run)
-        plane = terrace.Plane(ctypes.addressof(MEMORY), BLOCK_BYTES, BLOCK_BYTES, BLOCKS_MAX, 0)
+        plane = terrace.Plane(ctypes.addressof(MEMORY), BLOCK_BYTES, BLOCK_BYTES, POOL_BLOCKS, 0)
         pool = terrace.Pool([plane])
         self.shards = terrace.Shards(
             [terrace.Shard(self.namespace, b"/%d" % each, pool) for each in range(shards)]
@@ -151,6 +152,49 @@ def test_a_next_turn_asks_once_for_its_last_blocks_and_its_checkpoint(cluster, c
     of_lead = 100 // run + run if run else 100
     at_hit, at_end = 3 + max(0, run - 1), 3
     assert keys_looked_up(cluster) - before == 2 * (of_lead + at_hit + at_end)
+
+
+def store_with_gaps(window, blocks, chance, place):
+    """The gaps show an answer whose order is wrong."""
+    cuts = sorted(chance.sample(blocks, 6))
+    for begin, end in zip([blocks.start, *cuts], [*cuts, blocks.stop + 1], strict=True):
+        if end - 1 > begin:
+            window.store(range(begin, end - 1), place)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_next_turn_finds_a_window_that_exceeds_a_message(client, seed):
+    chance = random.Random(seed)
+    lead = Group(client, f"long-lead-{seed}", tokens=1, run=256)
+    window = Group(client, f"long-window-{seed}", tokens=1)
+    width, first = chance.choice([300, 512, 1100]), chance.randint(1200, 2000)
+
+    def turn(blocks):
+        parts = [lead.part(blocks), window.part(blocks, trailing=width, checkpoint_blocks=width)]
+        return look_up(client, parts)
+
+    _, place = turn(first)
+    hit = first + chance.randrange(600)
+    lead.store(range(hit), place)
+    store_with_gaps(window, range(hit - width, hit), chance, place)
+    assert turn(hit + chance.randint(1, 1400))[0] == [lead.stored, window.stored]
+
+
+def test_a_next_turn_finds_the_hot_and_cold_parts_of_a_long_window(client):
+    lead, coded = Group(client, "long-coded-lead", run=4), CodedPool(client, "long-coded", 400)
+    coded.bits[:] = computed(0, 400)
+    shards = terrace.Shards([terrace.Shard(coded.namespace, b"", coded.pool)])
+
+    def turn(blocks):
+        names = names_of(range(blocks))
+        window = terrace.NamedPart(shards, names, trailing=300, checkpoint_blocks=300)
+        return look_up(client, [lead.part(blocks), window])
+
+    _, place = turn(390)
+    lead.store(range(398), place)
+    stored = [*range(98, 150), *range(160, 370), *range(371, 398)]
+    client.save_named([batch_of(shards, stored, 0, place)]).wait().check()
+    assert turn(450)[0] == [lead.stored, set(stored)]
 
 
 @pytest.mark.parametrize("seed", range(8))
