@@ -69,8 +69,7 @@ bool PromptSearch::is_named_at_anchor(NodeId node) const {
   const auto has_such_hint = [&](const NodeAnswer& its) {
     return std::ranges::any_of(its.hints, names_it);
   };
-  const bool has_asked_keepers = !gaps_.empty();
-  return has_asked_keepers && std::ranges::any_of(answers_, has_such_hint);
+  return asked_gap_ && std::ranges::any_of(answers_, has_such_hint);
 }
 
 /// Another node may have the missing keys, and without them the later ones are of no use.
@@ -148,8 +147,15 @@ void PromptSearch::ask_first() {
     const auto node = index_of(nodes_, id);
     if (node && may_ask_more()) ask(*node);
   }
-  if (!own.empty() || options_.expects_all || options_.expects_only) return;
-  if (named_.empty()) ask_possible_homes();
+  if (options_.expects_all || options_.expects_only || !named_.empty()) return;
+  if (own.empty()) ask_possible_homes();
+  // A round that leaves the host takes a round trip anyway. But without a known prefix, all clients
+  // would ask the same keepers, for the first keys of their system prompt.
+  const auto is_remote = [this](uint32_t node) { return !nodes_[node].local; };
+  const bool has_hints = nodes_.size() > kAskAllNodesMax && !options_.unrelated;
+  if (has_hints && options_.expected_keys > 0 && std::ranges::any_of(round_, is_remote)) {
+    ask_keepers(options_.expected_keys, options_.expected_keys);
+  }
 }
 
 /// For a client without a node on its host.
@@ -216,21 +222,31 @@ std::vector<uint32_t> PromptSearch::hinted_nodes() const {
   return hinted;
 }
 
-/// Asks the holders that hints name for missing blocks. Without any, asks for hints: at the first
-/// missing block, where the conversation may have left a shared prefix, and at the anchors.
+/// One round asks the keepers of hints, and the next one the holders that they name.
 void PromptSearch::follow_hints() {
-  constexpr size_t kHoldersPerRound = 3;
+  if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());
+  // Without a known prefix, the keepers were not asked where a system prompt ends.
+  const bool goes_on = asked_gap_ == 0 && !found_conversation();
+  if (has_followed_keepers_ && !goes_on) return;
+  has_followed_keepers_ = asked_gap_.has_value();
   for (const uint32_t node : hinted_nodes()) {
-    if (!may_ask_more() || round_.size() == kHoldersPerRound) break;
+    if (!may_ask_more()) break;
     named_.push_back(node);
     ask(node);
   }
-  if (!round_.empty()) return;
-  if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());
+  if (asked_gap_ && !(goes_on && round_.empty())) return;
+  has_followed_keepers_ = false;
+  ask_keepers(prefix(), 0);
+}
+
+/// For the hints at a gap, where the conversation may have left a shared prefix, and at the anchors
+/// from `first` on.
+void PromptSearch::ask_keepers(uint32_t gap, uint32_t first) {
+  asked_gap_ = gap;
   std::vector<uint32_t> positions = anchors_of(keys_.size());
-  positions.insert(positions.begin(), prefix());
+  positions.insert(positions.begin(), gap);
   for (const uint32_t position : positions) {
-    if (!needs_hint(position)) continue;
+    if (position < first || !needs_hint(position)) continue;
     for (const uint32_t node : hint_owners(nodes_, keys_[position])) {
       if (may_ask_more()) ask(node);
     }

@@ -59,6 +59,8 @@ class PromptSearch {
     std::vector<NodeId> expected{};
     /// The expected nodes probably hold all keys, so the first round asks no others.
     bool expects_all = false;
+    /// They probably hold so many first keys, such as a system prompt.
+    uint32_t expected_keys = 0;
     /// The keys are no prompt. They have no hints, so the search asks all nodes if it must.
     bool unrelated = false;
     /// Its home is asked first. If the conversation is still there, that answer is final.
@@ -117,6 +119,7 @@ class PromptSearch {
   bool is_final(const NodeAnswer& answer) const;
   std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();
+  void ask_keepers(uint32_t gap, uint32_t first);
   bool needs_hint(uint32_t position) const;
   bool scattered(const NodeAnswer& answer) const;
 
@@ -128,6 +131,8 @@ class PromptSearch {
   std::vector<uint32_t> round_;
   uint32_t asked_count_ = 0;
   uint32_t rounds_ = 0;
+  std::optional<uint32_t> asked_gap_;  // for which the search has last asked the keepers
+  bool has_followed_keepers_ = false;  // since then
   bool ended_at_home_ = false;
   std::vector<NodeAnswer> answers_;
   std::vector<bool> found_;

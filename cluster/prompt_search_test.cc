@@ -123,6 +123,20 @@ TEST(PromptSearchTest, no_hints_or_expectations_make_it_ask_too_many_or_one_twic
   }
 }
 
+TEST(PromptSearchTest, finds_a_short_conversation_behind_a_remembered_prefix_in_two_rounds) {
+  TestCluster cluster(1000);
+  const PromptKeys system = prompt_of({}, 0, 40);
+  const uint32_t holder = cluster.serve(system);
+  for (uint32_t talk = 1; talk < 100; ++talk) {
+    const PromptKeys first = prompt_of(system, talk, 10);  // it has no anchor of its own
+    const PromptSearch::Options remembered{.expected = {cluster.members[holder].id},
+                                           .expected_keys = 40};
+    cluster.serve(first, remembered);
+    EXPECT_EQ(cluster.search(prompt_of(first, 1000 + talk, 5), remembered).prefix(), 50u) << talk;
+    EXPECT_LE(cluster.remote_rounds(), 2u) << talk;
+  }
+}
+
 /// Node 1 has the first six of eight keys, from an earlier turn of the client on host 0.
 struct NextTurn {
   NextTurn() {

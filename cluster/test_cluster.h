@@ -1,5 +1,6 @@
 // Nodes that only remember which keys they hold, for the tests of search and placement.
 #pragma once
+#include <algorithm>
 #include <set>
 #include <string>
 #include <vector>
@@ -66,12 +67,12 @@ struct TestCluster {
     }
     return found;
   }
-  PromptPlan plan(const PromptKeys& keys) {
-    return plan_prompt(members, keys, search(keys), keys.back());
+  PromptPlan plan(const PromptKeys& keys, PromptSearch::Options options = {}) {
+    return plan_prompt(members, keys, search(keys, std::move(options)), keys.back());
   }
   /// Does all that the plan for a request says, and returns its home.
-  uint32_t serve(const PromptKeys& keys) {
-    const PromptPlan its = plan(keys);
+  uint32_t serve(const PromptKeys& keys, PromptSearch::Options options = {}) {
+    const PromptPlan its = plan(keys, std::move(options));
     const uint32_t home = its.home.value_or(0);
     nodes[home].store(keys);
     for (const PrefixCopy& copy : its.copies) nodes[copy.to].store(keys, 0, copy.blocks);
@@ -88,6 +89,14 @@ struct TestCluster {
     size_t count = 0;
     for (const std::vector<uint32_t>& round : rounds) count += round.size();
     return count;
+  }
+  /// Those rounds of the last search that have asked a node of another host.
+  size_t remote_rounds() const {
+    const auto is_remote = [this](uint32_t node) { return !members[node].local; };
+    const auto leaves_host = [&](const auto& round) {
+      return std::ranges::any_of(round, is_remote);
+    };
+    return static_cast<size_t>(std::ranges::count_if(rounds, leaves_host));
   }
 
   std::vector<Candidate> members;

@@ -134,6 +134,7 @@ PromptSearch::Options ClusterSearch::expectations() {
     if (!node && !prompts_) node = nodes_.owner_of(keys[i]);
     if (!node || avoided(*node)) continue;
     expected_[i] = *node;
+    if (options.expected_keys == i) ++options.expected_keys;
     if (!same) expect(*node);
   }
   return options;

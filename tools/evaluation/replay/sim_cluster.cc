@@ -142,8 +142,9 @@ std::vector<ClusterFigure> figures_of(const ClusterReport& report, uint32_t node
        {"found_percent", "found, % of what asking all finds", searched(100 * found), 2},
        {"asked_mean", "nodes asked per lookup", each(c.asked)},
        {"asked_max", "  at most", most(c.asked_max), 0},
-       {"rounds_mean", "round trips per lookup", each(c.rounds)},
+       {"rounds_mean", "round trips to other hosts per lookup", each(c.rounds)},
        {"rounds_max", "  at most", most(c.rounds_max), 0},
+       {"over_two_rounds_percent", "  over two, % of lookups", each(100 * c.over_two_rounds), 2},
        {"hints_mean", "hints sent per lookup", each(c.hint_messages)},
        {"connections_mean", "sessions per node", searched(ratio_of(c.connections, nodes)), 0},
        {"connections_max", "  at most", most(c.connections_max), 0}});

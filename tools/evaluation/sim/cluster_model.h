@@ -50,6 +50,7 @@ struct ClusterCounts {
   uint64_t asked_max = 0;     // in one lookup
   uint64_t rounds = 0;
   uint64_t rounds_max = 0;
+  uint64_t over_two_rounds = 0;  // lookups
   uint64_t hint_messages = 0;
   uint64_t connections = 0;  // of all nodes, at the end
   uint64_t sessions_opened = 0;

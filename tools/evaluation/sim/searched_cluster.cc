@@ -171,6 +171,7 @@ PromptSearch SearchedCluster::search(const SimulatedPrompt& prompt, size_t clien
     if (const NodeId* const deepest = places.find(uint64_t{prompt.blocks[i]} + 1)) {
       remembered.expected.push_back(*deepest);
       remembered.expects_all = i + 1 == prompt.blocks.size();
+      remembered.expected_keys = static_cast<uint32_t>(i + 1) * options().keys_per_block;
     }
   }
   if (const NodeId* const first = places.find(uint64_t{prompt.blocks[0]} + 1)) {
@@ -179,7 +180,9 @@ PromptSearch SearchedCluster::search(const SimulatedPrompt& prompt, size_t clien
   PromptSearch found(members_, prompt.keys, std::move(remembered));
   uint64_t rounds = 0;
   uint64_t asked = 0;
-  for (std::vector<uint32_t> round; !(round = found.next_round()).empty(); ++rounds) {
+  for (std::vector<uint32_t> round; !(round = found.next_round()).empty();) {
+    const auto is_remote = [this](uint32_t node) { return !members_[node].local; };
+    rounds += std::ranges::any_of(round, is_remote) ? 1U : 0U;
     for (const uint32_t node : round) {
       ++asked;
       if (!alive(node)) continue;
@@ -191,6 +194,7 @@ PromptSearch SearchedCluster::search(const SimulatedPrompt& prompt, size_t clien
   count()->asked += asked;
   count()->asked_max = std::max(counts().asked_max, asked);
   count()->rounds += rounds;
+  count()->over_two_rounds += rounds > 2 ? 1U : 0U;
   count()->rounds_max = std::max(counts().rounds_max, rounds);
   return found;
 }
