@@ -149,13 +149,13 @@ void PromptSearch::ask_first() {
   }
   if (options_.expects_all || options_.expects_only || !named_.empty()) return;
   if (own.empty()) ask_possible_homes();
-  // A round that leaves the host takes a round trip anyway. But without a known prefix, all clients
-  // would ask the same keepers, for the first keys of their system prompt.
+  // Without a known prefix, all clients would ask the same keepers, for their system prompt.
+  const uint32_t gap = options_.expected_keys;
+  if (gap == 0 || gap >= keys_.size() || options_.unrelated) return;
+  // A round that leaves the host takes a round trip anyway.
   const auto is_remote = [this](uint32_t node) { return !nodes_[node].local; };
-  const bool has_hints = nodes_.size() > kAskAllNodesMax && !options_.unrelated;
-  if (has_hints && options_.expected_keys > 0 && std::ranges::any_of(round_, is_remote)) {
-    ask_keepers(options_.expected_keys, options_.expected_keys);
-  }
+  if (std::ranges::none_of(round_, is_remote)) return;
+  nodes_.size() <= kAskAllNodesMax ? ask_all() : ask_keepers(gap, gap);
 }
 
 /// For a client without a node on its host.

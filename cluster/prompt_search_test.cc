@@ -47,6 +47,21 @@ TEST(PromptSearchTest, a_wrong_expectation_costs_one_round) {
   EXPECT_EQ(cluster.rounds, (AskedRounds{{2}, {0, 1}}));
 }
 
+TEST(PromptSearchTest, a_prefix_on_another_host_costs_a_small_cluster_no_round) {
+  TestCluster cluster(4);
+  cluster.move_client(0);
+  const PromptKeys keys = prompt_of({}, 1, 8);
+  cluster.nodes[1].store(keys, 0, 3);
+  cluster.nodes[2].store(keys, 0, 6);
+  PromptSearch::Options remembered{.expected = {cluster.members[1].id}, .expected_keys = 3};
+  EXPECT_EQ(cluster.search(keys, remembered).prefix(), 6u);
+  EXPECT_EQ(cluster.rounds.size(), 1u);
+  remembered.expected_keys = 8;
+  cluster.nodes[1].store(keys);
+  cluster.search(keys, remembered);
+  EXPECT_EQ(cluster.rounds, (AskedRounds{{0, 1}}));
+}
+
 TEST(PromptSearchTest, finds_unrelated_keys_and_those_of_released_clients_without_hints) {
   TestCluster cluster(40);
   const PromptKeys file = prompt_of({}, 1, 1);
