@@ -6,6 +6,7 @@ import itertools
 import os
 import pathlib
 import shutil
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from coded_pool import TOKENS, CodedPool, computed
 from several_nodes import each_key
 from support.ports import closed_address
 from support.waiting import until
+from terrace import programs
 from terrace.local_node import LocalNode
 
 pytestmark = pytest.mark.thorough
@@ -227,6 +229,35 @@ def test_a_node_without_its_controller_gets_no_stamp_for_a_purge_that_it_has_mis
         assert [each["node"] for each in said["failed_nodes"]] == ["controller"]
         (second,) = seconds_of_purges(apart)
     assert second < missed
+
+
+def test_a_purge_that_the_controller_could_not_store_erases_nothing_later(tiers):
+    tiers.grow()
+    engine, folder = Engine(tiers), tiers.folder / "controller"
+    engine.turn([1], retention=SECRET)
+    folder.rename(tiers.folder / "aside")
+    folder.write_text("")
+    assert not tiers.purge("--cache-salt", "secret")["ok"]
+    assert engine.home_of(1) is None
+    engine.turn([2], retention=SECRET)
+    folder.unlink()
+    (tiers.folder / "aside").rename(folder)
+    until(lambda: tiers.purge("--cache-salt", "other")["ok"], "the controller stores again")
+    assert engine.home_of(2) == "n0"
+    assert len(seconds_of_purges(tiers)) == 2
+
+
+def test_a_purge_reaches_the_controller_through_a_node_that_hears_it(tiers):
+    """The first three nodes name a controller that does not answer."""
+    with LocalNode(program="terrace-controller") as frozen:
+        frozen.freeze()
+        cut_off = [LocalNode("--dram-bytes", "8MiB", "--join", frozen.endpoint) for _ in range(3)]
+        tiers.grow()
+        until(lambda: tiers.purge("--cache-salt", "other")["ok"], "the cluster is complete")
+        nodes = ",".join(tiers.adopt(node).endpoint for node in cut_off)
+        nodes += f",{tiers.first().endpoint}"
+        command = [programs.path_of("terrace"), "--node", nodes, "--timeout-ms", "4000", "purge"]
+        subprocess.run([*command, "--cache-salt", "secret", "--yes"], check=True)
 
 
 def test_an_autoscaled_host_leaves_by_itself():

@@ -216,8 +216,15 @@ Status MemberRegistry::propose_purges(const proto::PurgeProposal& request,
   reply->set_highest(std::max(all.newest(tenant), accepted_[tenant]));
   if (number <= reply->highest()) return ok_status();
   accepted_[tenant] = number;
-  purges_.unstored.merge(proposed);
-  TERRACE_RETURN_IF_ERROR(await_store("purges", &lock));
+  const uint64_t merge = merges_ + 1;
+  proposals_[merge] = proposed;
+  const Status stored = await_store("purges", &lock);
+  proposals_.erase(merge);
+  TERRACE_RETURN_IF_ERROR(stored);
+  if (!all.purges().contains(*proposed.purges().begin())) {
+    return error(StatusCode::kUnavailable,
+                 store_->name() + " has not stored the purges. " + store_status_.message());
+  }
   reply->set_accepted(true);
   reply->set_purges(all.of_tenant(tenant).after({{tenant, request.after()}}).encode());
   return ok_status();
@@ -342,12 +349,14 @@ void MemberRegistry::take_over(uint64_t term, Lock* lock) {
 }
 
 template <class Record>
-Status MemberRegistry::store_news(StoredPart part, Merged<Record>* merged, Lock* lock) {
-  if (merged->unstored == Record()) return ok_status();
+Status MemberRegistry::store_news(StoredPart part, Merged<Record>* merged, const Record& once,
+                                  Lock* lock) {
+  if (merged->unstored == Record() && once == Record()) return ok_status();
   const Record news = std::exchange(merged->unstored, {});
   lock->unlock();
   Record next = merged->stored;
-  const bool changed = next.merge(news);
+  bool changed = next.merge(news);
+  changed |= next.merge(once);
   const uint64_t digest = next.digest();
   Status stored = changed ? store_->save(part, to_bytes(next)) : ok_status();
   lock->lock();
@@ -364,8 +373,10 @@ Status MemberRegistry::store_news(StoredPart part, Merged<Record>* merged, Lock*
 
 void MemberRegistry::store_news(Lock* lock) {
   const uint64_t merges = merges_;
-  if (store_news(StoredPart::purges, &purges_, lock).ok() &&
-      store_news(StoredPart::tenants, &tenants_, lock).ok()) {
+  PurgeLog proposed;
+  for (const auto& [merge, purges] : std::exchange(proposals_, {})) proposed.merge(purges);
+  if (store_news(StoredPart::purges, &purges_, proposed, lock).ok() &&
+      store_news(StoredPart::tenants, &tenants_, TenantRules(), lock).ok()) {
     stored_merges_ = merges;
   }
 }

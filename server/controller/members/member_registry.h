@@ -3,6 +3,7 @@
 // caller sees it; heartbeats do not wait for the store. Thread-safe.
 #pragma once
 #include <condition_variable>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <string>
@@ -88,7 +89,7 @@ class MemberRegistry {
   StatusOr<Record> load(StoredPart part, StatusOr<Record> (*parse)(std::string_view));
   void store_news(Lock* lock);
   template <class Record>
-  Status store_news(StoredPart part, Merged<Record>* merged, Lock* lock);
+  Status store_news(StoredPart part, Merged<Record>* merged, const Record& once, Lock* lock);
   void advance(Lock* lock);
   void note_store(const Status& status);
 
@@ -106,7 +107,10 @@ class MemberRegistry {
   uint64_t term_ = 0;                       // for which they were loaded
   std::string encoded_view_;                // made once for all replies
   Merged<PurgeLog> purges_;
-  PurgeLog::Numbers accepted_;  // of the latest proposals, which the store may not have yet
+  /// Those that wait for the store, by `merges_`. Each gets one attempt: if it were stored after
+  /// its command has given up, it would erase newer objects.
+  std::map<uint64_t, PurgeLog> proposals_;
+  PurgeLog::Numbers accepted_;  // of the latest proposals, which the store may not have
   Merged<TenantRules> tenants_;
   QuotaLedger quotas_;
   uint64_t merges_ = 0;  // into `unstored` of either

@@ -129,7 +129,7 @@ Status HeartbeatLink::send(proto::HeartbeatRequest* heartbeat) {
     heartbeat->set_last_view(packed.SerializeAsString());
     TERRACE_RETURN_IF_ERROR(controller_->heartbeat(*heartbeat, &reply));
   }
-  purges_->note_heartbeat(reply.purges_differ());
+  purges_->note_heartbeat(controller_->leader(), reply.purges_differ());
   const Status synced = reply.tenants_differ() ? tenants_->sync(controller_.get()) : ok_status();
   synced.ok() ? tenant_faults_.over()
               : tenant_faults_.warning("event=tenants_not_synced error=\"{}\"", synced);

@@ -121,15 +121,23 @@ void NodePurges::learn(const PurgeLog& news) {
   if (!news.empty()) start_thread();
 }
 
-Status NodePurges::propose(const proto::PurgeProposal& request,
-                           const std::function<bool()>& is_abandoned,
+Status NodePurges::propose(const proto::PurgeProposal& request, Nanos timeout,
                            proto::PurgeProposalReply* reply) {
-  const MutexLock lock(&proposal_mutex_);
+  const SystemClock clock;
+  const Nanos deadline = clock.now() + std::min(timeout, kPurgeSyncTimeout);
+  const MutexLock proposal_lock(&proposal_mutex_);
   if (proposal_controller_ == nullptr) {
     return error(StatusCode::kFailedPrecondition, "it has no controller: see its option join");
   }
-  if (is_abandoned()) return error(StatusCode::kCancelled, "the command waits no longer");
-  return proposal_controller_->propose_purges(request, kPurgeSyncTimeout, reply);
+  const Nanos left = deadline - clock.now();
+  if (left <= Nanos(0)) {
+    return error(StatusCode::kDeadlineExceeded, "other purges still wait for the controller");
+  }
+  {
+    const MutexLock lock(&mutex_);
+    proposal_controller_->expect_leader(leader_);
+  }
+  return proposal_controller_->propose_purges(request, left, reply);
 }
 
 uint64_t NodePurges::carried_out() {
@@ -175,6 +183,10 @@ void NodePurges::report(const std::string& tenant, const PurgeLog& watched,
 void NodePurges::list(const std::string& tenant, bool brief, proto::PurgeReply* reply) const {
   if (brief) {
     const MutexLock lock(&mutex_);
+    if (leader_heard_at_) {
+      const Nanos silence = SystemClock().now() - *leader_heard_at_;
+      reply->set_controller_silence_ms(static_cast<uint64_t>(silence / milliseconds(1)));
+    }
     return reply->set_digest(digest_);
   }
   const MutexLock lock(&copy_mutex_);
@@ -188,9 +200,11 @@ void NodePurges::list(const std::string& tenant, bool brief, proto::PurgeReply* 
   reply->set_pending(pending.encode());
 }
 
-void NodePurges::note_heartbeat(bool differ) {
-  if (!differ) return informed_.store(true, std::memory_order_relaxed);
+void NodePurges::note_heartbeat(const std::string& leader, bool differ) {
   const MutexLock lock(&mutex_);
+  leader_ = leader;
+  leader_heard_at_ = SystemClock().now();
+  if (!differ) return informed_.store(true, std::memory_order_relaxed);
   wants_sync_ = true;
   woken_.notify_all();
 }

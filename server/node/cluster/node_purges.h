@@ -47,16 +47,16 @@ class NodePurges {
   /// Fills in the tenant's purges or, if `brief`, the digest of all. Any thread.
   void list(const std::string& tenant, bool brief, proto::PurgeReply* reply) const;
   /// Passes a command's call to the controller, one call at a time. Blocks. Any thread. Errors as
-  /// RemoteController. kFailedPrecondition: the node joins no cluster. kCancelled: `is_abandoned`
-  /// has returned true after the wait for other calls.
-  Status propose(const proto::PurgeProposal& request, const std::function<bool()>& is_abandoned,
+  /// RemoteController. kFailedPrecondition: the node joins no cluster. kDeadlineExceeded: other
+  /// calls have taken all of `timeout`.
+  Status propose(const proto::PurgeProposal& request, Nanos timeout,
                  proto::PurgeProposalReply* reply);
   /// For heartbeats: the digest of the purges whose objects the node has erased.
   uint64_t carried_out();
   /// Why purges do not end, or are not saved.
   Status failure() const;
-  /// The controller has answered a heartbeat. `differ`: it has other purges. Any thread.
-  void note_heartbeat(bool differ);
+  /// This controller has answered a heartbeat. `differ`: it has other purges. Any thread.
+  void note_heartbeat(const std::string& leader, bool differ);
   /// False after a start without saved purges, until the controller answers. The node then cannot
   /// tell whether a purge forbids a copy.
   bool informed() const { return informed_.load(std::memory_order_relaxed); }
@@ -107,6 +107,8 @@ class NodePurges {
   std::string holders_ TERRACE_GUARDED_BY(mutex_);  // an encoded view; empty: unknown
   Status save_failure_ TERRACE_GUARDED_BY(mutex_);
   Status sync_failure_ TERRACE_GUARDED_BY(mutex_);
+  std::string leader_ TERRACE_GUARDED_BY(mutex_);  // that has answered a heartbeat last
+  std::optional<Nanos> leader_heard_at_ TERRACE_GUARDED_BY(mutex_);
   bool wants_sync_ TERRACE_GUARDED_BY(mutex_) = false;
   bool stopping_ TERRACE_GUARDED_BY(mutex_) = false;
   std::condition_variable_any woken_;

@@ -1,5 +1,7 @@
 #include "server/node/control/purge_service.h"
 
+#include <algorithm>
+#include <chrono>
 #include <utility>
 
 #include "server/node/cluster/node_purges.h"
@@ -10,6 +12,7 @@
 namespace terrace {
 namespace {
 constexpr Nanos kNextPurgesWait = seconds(60);  // the command may have died
+constexpr seconds kProposalWaitMax{60};         // for a call without a deadline
 }  // namespace
 
 Status answer_purge(const NodeContext& context, const grpc::ServerContext& call,
@@ -47,7 +50,9 @@ Status answer_purge_proposal(const NodeContext& context, const grpc::ServerConte
   std::string tenant;
   TERRACE_RETURN_IF_ERROR(authenticate(context, call, request.tenant(), &tenant));
   request.set_tenant(tenant);  // the controller refuses the purges of any other one
-  return context.purges->propose(
-      request, [&call] { return call.IsCancelled(); }, reply);
+  // The node gives up first, so that the command learns the cause.
+  const auto now = std::chrono::system_clock::now();
+  const Nanos left = std::min(call.deadline(), now + kProposalWaitMax) - now;
+  return context.purges->propose(request, left * 9 / 10, reply);
 }
 }  // namespace terrace

@@ -4,6 +4,7 @@
 #include <memory>
 #include <mutex>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "base/clock.h"
@@ -41,6 +42,10 @@ class RemoteController final : public FleetController {
                      proto::SyncPurgesReply* reply);
   Status propose_purges(const proto::PurgeProposal& request, Nanos timeout,
                         proto::PurgeProposalReply* reply);
+  /// The controller that answered last. Empty: none has.
+  const std::string& leader() const { return current_; }
+  /// The next call asks this controller first.
+  void expect_leader(std::string endpoint) { current_ = std::move(endpoint); }
   void stop() override;
 
  private:

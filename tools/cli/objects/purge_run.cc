@@ -23,6 +23,8 @@ constexpr milliseconds kProposalPause{100};  // after a failure
 constexpr int kPurgeNumbersMax = 20;
 /// So many purges share a number. They must be few beside a full log, which drops whole numbers.
 constexpr size_t kPurgesAtOnceMax = 500;
+/// A node's link to the controller may have failed since its last heartbeat.
+constexpr size_t kRelaysTriedMin = 2;
 constexpr char kControllerName[] = "controller";
 
 class PurgeRun {
@@ -98,9 +100,9 @@ class PurgeRun {
 
   /// What the nodes know of the tenant's purges.
   struct Survey {
-    uint64_t highest = 0;  // number or stamp
-    std::vector<std::string> nodes;
-    bool all_join = true;  // a cluster with a controller
+    uint64_t highest = 0;            // number or stamp
+    std::vector<std::string> nodes;  // first those that have heard their controller last
+    bool all_join = true;            // a cluster with a controller
   };
 
   /// A node gets the tenant's earlier purges with new ones, because its stamp stands for them all.
@@ -112,7 +114,12 @@ class PurgeRun {
     Survey survey;
     std::set<uint64_t> digests;
     bool unknown = false;  // a node of an earlier release gives no digest
-    for (const auto& [node, reply] : ask(nodes_, request)) {
+    Replies replies = ask(nodes_, request);
+    std::ranges::stable_sort(replies, {}, [](const auto& each) {
+      return each.second.has_controller_silence_ms() ? each.second.controller_silence_ms()
+                                                     : UINT64_MAX;
+    });
+    for (const auto& [node, reply] : replies) {
       survey.highest = std::max(survey.highest, reply.stamp());
       survey.nodes.push_back(node);
       survey.all_join &= reply.joins();
@@ -159,8 +166,9 @@ class PurgeRun {
       const Status stored = propose(survey.nodes[failures % survey.nodes.size()], survey.highest);
       // A node or a controller of 0.4.0 takes the purges in any order.
       if (stored.ok() || stored.code() == StatusCode::kUnimplemented) return true;
-      if (clock_.now() - begun >= milliseconds(globals_.timeout_ms)) {
-        give_up_controller(stored.message());
+      const bool has_tried_enough = failures + 1 >= std::min(survey.nodes.size(), kRelaysTriedMin);
+      if (has_tried_enough && clock_.now() - begun >= milliseconds(globals_.timeout_ms)) {
+        give_up_controller("the controller has not stored the purge (" + stored.message() + ")");
         return false;
       }
       pause_for(kProposalPause);
