@@ -75,6 +75,12 @@ class Lookups(FleetCase):
         self.assertEqual(first.call("requests", chats, 30, store=False), [28] * 4)
         self.assertEqual(first.call("requests", chats, 75), [70] * 4)
 
+    def test_the_windows_of_a_turn_that_is_shorter_than_a_run_are_found_on_another_host(self):
+        self.start_fleet(4, other_hosts=["far"])
+        engine, chats = self.connected_engine("far", model="window"), conversations(8)
+        engine.call("requests", chats, 3)
+        self.assertEqual(engine.call("requests", chats, 6), [3] * 8)
+
     def test_no_request_and_no_comparison_connects_in_a_large_fleet(self):
         self.start_fleet(96, "--policy", "lru")
         host, other = self.nodes[0], self.nodes[1]
