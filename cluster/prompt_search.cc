@@ -225,8 +225,10 @@ std::vector<uint32_t> PromptSearch::hinted_nodes() const {
 /// One round asks the keepers of hints, and the next one the holders that they name.
 void PromptSearch::follow_hints() {
   if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());
-  // Without a known prefix, the keepers were not asked where a system prompt ends.
-  const bool goes_on = asked_gap_ == 0 && !found_conversation();
+  // The keepers were not asked where a shared prefix ends that the client did not know.
+  const bool knew_no_prefix = asked_gap_ == 0U && !found_conversation();
+  const bool has_new_prefix = asked_gap_ && prefix() > *asked_gap_ && found_shared_prefix();
+  const bool goes_on = knew_no_prefix || has_new_prefix;
   if (has_followed_keepers_ && !goes_on) return;
   has_followed_keepers_ = asked_gap_.has_value();
   for (const uint32_t node : hinted_nodes()) {

@@ -152,6 +152,22 @@ TEST(PromptSearchTest, finds_a_short_conversation_behind_a_remembered_prefix_in_
   }
 }
 
+TEST(PromptSearchTest, finds_a_conversation_behind_a_shared_document_that_it_does_not_know) {
+  TestCluster cluster(96);
+  const PromptKeys system = prompt_of({}, 0, 4);
+  const PromptKeys document = prompt_of(system, 1, 36);
+  for (KeysOfNode& node : cluster.nodes) node.store(system);
+  for (uint32_t talk = 0; talk < 40; ++talk) {
+    cluster.move_client(talk % 4);
+    cluster.serve(prompt_of(document, 100 + talk, 6));
+  }
+  for (uint32_t talk = 8; talk < 40; ++talk) {
+    cluster.move_client(50 + talk);
+    const PromptKeys next = prompt_of(prompt_of(document, 100 + talk, 6), 1000 + talk, 2);
+    EXPECT_EQ(cluster.search(next).prefix(), 46u) << talk;
+  }
+}
+
 /// Node 1 has the first six of eight keys, from an earlier turn of the client on host 0.
 struct NextTurn {
   NextTurn() {
