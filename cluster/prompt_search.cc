@@ -225,20 +225,19 @@ std::vector<uint32_t> PromptSearch::hinted_nodes() const {
 /// One round asks the keepers of hints, and the next one the holders that they name.
 void PromptSearch::follow_hints() {
   if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());
-  // The keepers were not asked where a shared prefix ends that the client did not know.
-  const bool knew_no_prefix = asked_gap_ == 0U && !found_conversation();
-  const bool has_new_prefix = asked_gap_ && prefix() > *asked_gap_ && found_shared_prefix();
-  const bool goes_on = knew_no_prefix || has_new_prefix;
-  if (has_followed_keepers_ && !goes_on) return;
-  has_followed_keepers_ = asked_gap_.has_value();
   for (const uint32_t node : hinted_nodes()) {
     if (!may_ask_more()) break;
     named_.push_back(node);
     ask(node);
   }
-  if (asked_gap_ && !(goes_on && round_.empty())) return;
-  has_followed_keepers_ = false;
-  ask_keepers(prefix(), 0);
+  if (!asked_gap_ || (round_.empty() && has_unexpected_gap())) ask_keepers(prefix(), 0);
+}
+
+/// The found prefix ends elsewhere than where the keepers were asked, and a hint may lie there.
+bool PromptSearch::has_unexpected_gap() const {
+  const uint32_t expected = asked_gap_.value_or(0);
+  if (expected == 0) return !found_conversation();
+  return prefix() < expected || (prefix() > expected && found_shared_prefix());
 }
 
 /// For the hints at a gap, where the conversation may have left a shared prefix, and at the anchors

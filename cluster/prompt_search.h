@@ -119,6 +119,7 @@ class PromptSearch {
   bool is_final(const NodeAnswer& answer) const;
   std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();
+  bool has_unexpected_gap() const;
   void ask_keepers(uint32_t gap, uint32_t first);
   bool needs_hint(uint32_t position) const;
   bool scattered(const NodeAnswer& answer) const;
@@ -132,7 +133,6 @@ class PromptSearch {
   uint32_t asked_count_ = 0;
   uint32_t rounds_ = 0;
   std::optional<uint32_t> asked_gap_;  // for which the search has last asked the keepers
-  bool has_followed_keepers_ = false;  // since then
   bool ended_at_home_ = false;
   std::vector<NodeAnswer> answers_;
   std::vector<bool> found_;

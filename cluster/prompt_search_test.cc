@@ -168,6 +168,32 @@ TEST(PromptSearchTest, finds_a_conversation_behind_a_shared_document_that_it_doe
   }
 }
 
+TEST(PromptSearchTest, finds_a_conversation_although_the_remembered_holder_has_lost_its_prefix) {
+  TestCluster cluster(96);
+  for (uint32_t talk = 1; talk < 40; ++talk) {
+    cluster.move_client(talk);
+    const PromptKeys first = prompt_of({}, talk, 28);
+    cluster.serve(first);
+    cluster.move_client(50 + talk);
+    const PromptSearch::Options stale{.expected = {cluster.members[0].id}, .expected_keys = 20};
+    EXPECT_EQ(cluster.search(prompt_of(first, 1000 + talk, 2), stale).prefix(), 28u) << talk;
+  }
+}
+
+TEST(PromptSearchTest, follows_the_hint_of_a_former_home) {
+  TestCluster cluster(96);
+  for (uint32_t talk = 1; talk < 20; ++talk) {
+    cluster.move_client(talk);
+    const PromptKeys first = prompt_of({}, talk, 20);
+    cluster.serve(first);
+    const PromptKeys second = prompt_of(first, 100 + talk, 6);
+    cluster.nodes[30 + talk].store(second);
+    cluster.nodes[talk].index.add_hint(ChunkKeyHash()(second[20]), cluster.members[30 + talk].id);
+    cluster.move_client(60 + talk);
+    EXPECT_EQ(cluster.search(prompt_of(second, 200 + talk, 2)).prefix(), 26u) << talk;
+  }
+}
+
 /// Node 1 has the first six of eight keys, from an earlier turn of the client on host 0.
 struct NextTurn {
   NextTurn() {
