@@ -13,6 +13,10 @@ namespace {
 /// vLLM's hashes of 29,000 tokens. A turn that adds more takes seconds, so a round trip is little.
 constexpr size_t kNamesBytesMax = size_t{64} << 10;
 constexpr size_t kAllNamesBytesMax = 4 * kNamesBytesMax;  // of all messages
+/// Those limits hold only 768 of SGLang's pages of one token, which is less than many answers. So
+/// the home of a known conversation gets the names of so many tokens, within a higher limit.
+constexpr size_t kNextTurnTokens = 4096;
+constexpr size_t kNextTurnBytesMax = size_t{1} << 20;
 
 size_t objects_per_chunk(const SearchPart& part) {
   return part.whole_bytes == 0 ? 1 : 2;
@@ -66,6 +70,10 @@ RunRange ChunkQuestion::runs_from(size_t stored, size_t expected) const {
     const size_t bytes = blocks_in_run(group.part, grid_) * name_bytes;
     all_bytes += bytes;
     fitting = std::min({fitting, kNamesBytesMax / bytes, kAllNamesBytesMax / all_bytes});
+  }
+  if (stored > 0) {
+    const size_t of_turn = std::min<size_t>(kNextTurnTokens / grid_.run_tokens, kKeysPerRequestMax);
+    fitting = std::max(fitting, std::min(of_turn, kNextTurnBytesMax / all_bytes));
   }
   fitting = std::clamp<size_t>(fitting, 1, grid_.runs);
   const size_t first = std::max(stored, std::min(expected, grid_.runs - fitting));

@@ -90,6 +90,11 @@ def keys_looked_up(cluster):
     return sum(keys_by_node(cluster))
 
 
+def lookups_answered(cluster):
+    lookups = 'terrace_server_operations_total{op="lookup"}'
+    return sum(scrape(node.metrics_port).total(lookups) for node in cluster.nodes)
+
+
 @pytest.mark.parametrize("seed", range(40))
 def test_a_lookup_finds_the_checkpoints_at_the_end_of_the_stored_prefix(client, seed):
     chance = random.Random(seed)
@@ -178,6 +183,27 @@ def test_a_next_turn_finds_a_window_that_exceeds_a_message(client, seed):
     lead.store(range(hit), place)
     store_with_gaps(window, range(hit - width, hit), chance, place)
     assert turn(hit + chance.randint(1, 1400))[0] == [lead.stored, window.stored]
+
+
+def test_a_next_turn_sends_its_home_the_names_of_a_long_answer(cluster, client):
+    """SGLang has such names, and pages of one token."""
+    lead = Group(client, "long-answer", tokens=1, shards=1, run=256)
+    names = [b"%064x" % each for each in range(POOL_BLOCKS)]
+
+    def turn(blocks):
+        part = terrace.NamedPart(lead.shards, terrace.Names.of(names[:blocks]))
+        return look_up(client, [part])
+
+    _, place = turn(600)
+    objects = [*names[255:3072:256], *names[3072:3100]]
+    sizes = [256] * 12 + [0] * 28
+    stored = terrace.Names.of(objects)
+    batch = terrace.NamedBlocks(lead.shards, stored, sizes, range(3100), place=place)
+    client.save_named([batch], deadline=DEADLINE_SECONDS).wait().check()
+    before = lookups_answered(cluster)
+    assert turn(POOL_BLOCKS)[0] == [set(range(3100))]
+    # One is for the runs, and one for the names. The client of a single node remembers no turns.
+    assert lookups_answered(cluster) - before == (2 if len(cluster.nodes) > 1 else 3)
 
 
 def test_a_next_turn_finds_the_hot_and_cold_parts_of_a_long_window(client):
