@@ -1,7 +1,5 @@
 #include "server/node/control/purge_service.h"
 
-#include <algorithm>
-#include <chrono>
 #include <utility>
 
 #include "server/node/cluster/node_purges.h"
@@ -12,7 +10,12 @@
 namespace terrace {
 namespace {
 constexpr Nanos kNextPurgesWait = seconds(60);  // the command may have died
-constexpr seconds kProposalWaitMax{60};         // for a call without a deadline
+
+/// A call without a deadline has 24 days.
+Nanos time_left(const grpc::ServerContext& call) {
+  const gpr_timespec deadline = call.raw_deadline();
+  return milliseconds(gpr_time_to_millis(gpr_time_sub(deadline, gpr_now(deadline.clock_type))));
+}
 }  // namespace
 
 Status answer_purge(const NodeContext& context, const grpc::ServerContext& call,
@@ -51,8 +54,6 @@ Status answer_purge_proposal(const NodeContext& context, const grpc::ServerConte
   TERRACE_RETURN_IF_ERROR(authenticate(context, call, request.tenant(), &tenant));
   request.set_tenant(tenant);  // the controller refuses the purges of any other one
   // The node gives up first, so that the command learns the cause.
-  const auto now = std::chrono::system_clock::now();
-  const Nanos left = std::min(call.deadline(), now + kProposalWaitMax) - now;
-  return context.purges->propose(request, left * 9 / 10, reply);
+  return context.purges->propose(request, time_left(call) * 9 / 10, reply);
 }
 }  // namespace terrace
