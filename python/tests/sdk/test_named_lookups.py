@@ -90,11 +90,6 @@ def keys_looked_up(cluster):
     return sum(keys_by_node(cluster))
 
 
-def lookups_answered(cluster):
-    lookups = 'terrace_server_operations_total{op="lookup"}'
-    return sum(scrape(node.metrics_port).total(lookups) for node in cluster.nodes)
-
-
 @pytest.mark.parametrize("seed", range(40))
 def test_a_lookup_finds_the_checkpoints_at_the_end_of_the_stored_prefix(client, seed):
     chance = random.Random(seed)
@@ -200,10 +195,11 @@ def test_a_next_turn_sends_its_home_the_names_of_a_long_answer(cluster, client):
     stored = terrace.Names.of(objects)
     batch = terrace.NamedBlocks(lead.shards, stored, sizes, range(3100), place=place)
     client.save_named([batch], deadline=DEADLINE_SECONDS).wait().check()
-    before = lookups_answered(cluster)
+    before = keys_looked_up(cluster)
     assert turn(POOL_BLOCKS)[0] == [set(range(3100))]
-    # One is for the runs, and one for the names. The client of a single node remembers no turns.
-    assert lookups_answered(cluster) - before == (2 if len(cluster.nodes) > 1 else 3)
+    # The client of a single node remembers no turns, so its first question has the wrong names.
+    questions = 1 if len(cluster.nodes) > 1 else 2
+    assert keys_looked_up(cluster) - before == POOL_BLOCKS // 256 + questions * 256
 
 
 def test_a_next_turn_finds_the_hot_and_cold_parts_of_a_long_window(client):
