@@ -180,8 +180,10 @@ def test_a_next_turn_finds_a_window_that_exceeds_a_message(client, seed):
     assert turn(hit + chance.randint(1, 1400))[0] == [lead.stored, window.stored]
 
 
+@pytest.mark.parametrize("cluster", [3], indirect=True)
 def test_a_next_turn_sends_its_home_the_names_of_a_long_answer(cluster, client):
-    """SGLang has such names, and pages of one token."""
+    """SGLang has such names, and pages of one token. The client of a single node would remember
+    no turns until it has a cluster view."""
     lead = Group(client, "long-answer", tokens=1, shards=1, run=256)
     names = [b"%064x" % each for each in range(POOL_BLOCKS)]
 
@@ -197,9 +199,8 @@ def test_a_next_turn_sends_its_home_the_names_of_a_long_answer(cluster, client):
     client.save_named([batch], deadline=DEADLINE_SECONDS).wait().check()
     before = keys_looked_up(cluster)
     assert turn(POOL_BLOCKS)[0] == [set(range(3100))]
-    # The client of a single node remembers no turns, so its first question has the wrong names.
-    questions = 1 if len(cluster.nodes) > 1 else 2
-    assert keys_looked_up(cluster) - before == POOL_BLOCKS // 256 + questions * 256
+    # A second question would add the pages of another run.
+    assert keys_looked_up(cluster) - before == POOL_BLOCKS // 256 + 256
 
 
 def test_a_next_turn_finds_the_hot_and_cold_parts_of_a_long_window(client):
