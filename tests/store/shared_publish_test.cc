@@ -233,6 +233,7 @@ TEST_F(SharedFullTest, without_inodes_the_oldest_make_room) {
 }
 
 TEST_F(SharedFullTest, a_quota_that_only_one_node_notices) {
+  config_.shared_sweep_period = seconds(1);  // the lease of three periods outlasts a busy machine
   TestNode& sweeper = node();
   ASSERT_TRUE(sweeper.driver->until([&] { return sweeper.metrics().sweeper.get() == 1; }));
   TestNode& other = node();
