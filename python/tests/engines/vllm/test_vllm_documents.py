@@ -300,6 +300,19 @@ def test_the_separator_of_the_options_finds_documents(engine, oracle, documents)
     assert ask(engine, tokens, {"documents": []}).reuse is None
 
 
+def restart(engine, store):
+    """Only a load shows that both the scheduler and the worker have reconnected."""
+    probe = random_tokens("probe", 40)
+    ingest(engine, LEAD, [probe], "nvme")
+    store.restart()
+
+    def loads():
+        reply, *_ = reuse(engine, [probe], max_offload_tokens=0)
+        return reply.reuse["tokens_loaded"] == len(probe)
+
+    until(loads, "the node is back")
+
+
 def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents):
     ingest(engine, LEAD, documents, "nvme")
     store.restart()
@@ -307,8 +320,7 @@ def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents
     until(
         lambda: reuse(engine, documents, **no_saves)[0].reuse["tokens_loaded"] == ALL, "it is back"
     )
-    store.restart()
-    until(lambda: not reuse(engine, [LEAD, LEAD])[0].reuse["error"], "the node is back")
+    restart(engine, store)
     tokens, ranges = joined(LEAD, documents, QUESTION)
     name = "waits"
     engine.llm.llm_engine.add_request(
@@ -343,8 +355,7 @@ def test_a_search_brings_ingested_documents_to_dram(engine, store, documents):
         return not response["reuse"]["error"]
 
     until(is_ingested, "the worker has reconnected after the restarts of earlier tests")
-    store.restart()
-    until(lambda: not reuse(engine, [LEAD, LEAD])[0].reuse["error"], "the node is back")
+    restart(engine, store)
     with terrace.Client(store.endpoint) as client:
         stored = StoredDocuments.of(client, response)
         index = DocumentIndex(client.index(), stored.namespace, "all", shards=stored.shards)
