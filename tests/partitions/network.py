@@ -17,7 +17,8 @@ from wire import Wire, open_tap
 CLONE_NEWNET = 0x40000000
 UNUSED_MAC = "02:00:00:00:ff:ff"
 # On a slow wire, the slow start of TCP would add round trips that the protocol does not need.
-WIDE_WINDOWS = "initcwnd 500 initrwnd 500"
+# So would BBR, which shrinks its window to what the fast wire needed.
+WIDE_WINDOWS = "initcwnd 500 initrwnd 500 congctl reno"
 SOCKET_BUFFER_BYTES = "4096 1048576 4194304"  # least, at first, and most
 LIBC = ctypes.CDLL(None, use_errno=True)
 
