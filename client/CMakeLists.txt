@@ -8,7 +8,7 @@ terrace_library(client
           ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc ops/view_op.cc routing/chunk_infos.cc
           routing/prompt_runs.cc routing/routed_chunks.cc routing/cluster_search.cc routing/join.cc
           routing/chunk_question.cc routing/earlier_turns.cc routing/search_part.cc
-          routing/checkpoint_parts.cc routing/prefix_copies.cc
+          routing/checkpoint_parts.cc routing/lookup_searches.cc routing/prefix_copies.cc
           routing/key_places.cc routing/routed_erase.cc routing/routed_lookup.cc routing/routed_op.cc
           routing/routed_put.cc routing/routed_read.cc routing/routed_transfer.cc plan/load_schedule.cc
           plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc planned/choose_plan.cc

@@ -225,17 +225,6 @@ void add_hints(Candidates nodes, std::span<const ChunkKey> keys, const PromptSea
   }
 }
 
-/// Tells the holders of a conversation that it goes on elsewhere, so that their answers are no
-/// longer final.
-void add_forwarding_hints(size_t keys, const PromptSearch& search, uint32_t home,
-                          std::vector<HintToSend>* hints) {
-  if (search.depth() == 0 || search.depth() == keys) return;
-  for (const NodeAnswer& answer : search.answers()) {
-    if (answer.node != home && answer.held[search.depth() - 1] && answer.forks < kForksOfSharedMin)
-      hints->push_back({answer.node, search.depth()});
-  }
-}
-
 /// The hint that former_home() reads. It is near the end, so that few other prompts have its block,
 /// but not at the end, which the next turn often changes.
 HintToSend own_hint(size_t keys, const PromptSearch& search, uint32_t home) {
@@ -261,6 +250,16 @@ std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search
   return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);
 }
 
+std::vector<HintToSend> forwarding_hints(size_t keys, const PromptSearch& search, uint32_t home) {
+  std::vector<HintToSend> hints;
+  if (search.depth() == 0 || search.depth() == keys) return hints;
+  for (const NodeAnswer& answer : search.answers()) {
+    if (answer.node != home && answer.held[search.depth() - 1] && answer.forks < kForksOfSharedMin)
+      hints.push_back({answer.node, search.depth()});
+  }
+  return hints;
+}
+
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                        const ChunkKey& seed, std::optional<uint32_t> home) {
   const double stored_share = search.depth() / std::max(1.0, static_cast<double>(keys.size()));
@@ -268,12 +267,13 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
   if (!plan.home) return plan;
   const uint32_t prefix = search.prefix();
   const NodeAnswer* const at_home = answer_of(search, *plan.home);
-  if (prefix > (at_home == nullptr ? 0 : held_count(*at_home, prefix))) {
-    plan.copies.push_back({*plan.home, prefix});
-  }
+  const bool lacks_keys = prefix > (at_home == nullptr ? 0 : held_count(*at_home, prefix));
+  // The engine stores the chunks of a completed run again, but not those of the prompt's tail.
+  const bool lacks_tail = search.found_all() && search.lacks_tail(*plan.home, prefix);
+  if (lacks_keys || lacks_tail) plan.copies.push_back({*plan.home, prefix});
   // Each next turn would copy its hot prefix again, because it has not asked the other holders.
   if (!search.ended_at_home() || search.found_all()) replicate(nodes, keys, search, &plan);
-  add_forwarding_hints(keys.size(), search, *plan.home, &plan.hints);
+  plan.hints = forwarding_hints(keys.size(), search, *plan.home);
   const bool had_a_choice = std::count_if(nodes.begin(), nodes.end(), usable) > 1;
   if (had_a_choice && search.depth() < keys.size()) {
     plan.hints.push_back(own_hint(keys.size(), search, *plan.home));

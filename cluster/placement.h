@@ -43,6 +43,10 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
 std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
                                     const ChunkKey& seed, double stored_share);
 
+/// The hints that tell the holders of a conversation that it goes on at `home`, so that their
+/// answers are no longer final. plan_prompt() includes those for its own search of `keys` blocks.
+std::vector<HintToSend> forwarding_hints(size_t keys, const PromptSearch& search, uint32_t home);
+
 /// The node for blocks of a prompt that has no usable home: one of the client's host, else any, as
 /// `seed` says. Nullopt: no node takes puts.
 std::optional<uint32_t> choose_new_home(Candidates nodes, const ChunkKey& seed);

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 #include <bit>
+#include <functional>
+#include <iterator>
 #include <utility>
 
 #include "base/limits.h"
@@ -9,6 +11,13 @@
 namespace terrace {
 namespace {
 constexpr size_t kNeighboursAsked = 4;
+
+/// A client that has moved a conversation away from its home has left such a hint there.
+bool names_other_node(std::span<const HolderHint> hints, uint32_t first_position, NodeId home) {
+  return std::ranges::any_of(hints, [&](const HolderHint& hint) {
+    return hint.position >= first_position && hint.holder != home;
+  });
+}
 }  // namespace
 
 std::vector<uint32_t> anchors_of(size_t keys) {
@@ -41,6 +50,36 @@ void PromptSearch::add(NodeAnswer answer) {
   answers_.push_back(std::move(answer));
 }
 
+/// Null: the node has given no such answer.
+const TailAnswer* PromptSearch::tail_of(uint32_t node, uint32_t runs) const {
+  const auto found = std::ranges::find_if(
+      tails_, [&](const TailAnswer& tail) { return tail.node == node && tail.runs == runs; });
+  return found == tails_.end() ? nullptr : &*found;
+}
+
+PromptSearch PromptSearch::of_tail(uint32_t runs, std::span<const ChunkKey> chunks) const {
+  PromptSearch search(nodes_, chunks, {});
+  search.neighbours_ = neighbours_;
+  const TailAnswer nothing{.held = std::vector<bool>(chunks.size())};
+  for (NodeAnswer answer : answers_) {
+    const TailAnswer* const its = tail_of(answer.node, runs);
+    const TailAnswer& tail = its != nullptr ? *its : nothing;
+    answer.held = tail.held;
+    answer.forks = tail.forks;
+    answer.hints = tail.hints;
+    search.add(std::move(answer));
+  }
+  return search;
+}
+
+bool PromptSearch::lacks_tail(uint32_t node, uint32_t runs) const {
+  const TailAnswer* const own = tail_of(node, runs);
+  if (own == nullptr) return false;
+  return std::ranges::any_of(tails_, [&](const TailAnswer& other) {
+    return other.runs == runs && !std::ranges::equal(other.held, own->held, std::less_equal());
+  });
+}
+
 bool PromptSearch::was_named(uint32_t node) const {
   return std::ranges::count(named_, node) > 0;
 }
@@ -55,7 +94,15 @@ bool PromptSearch::found_shared_prefix() const {
          });
 }
 
+/// The conversation had no run of its own in the earlier turn, and still has none.
+bool PromptSearch::found_only_earlier_runs() const {
+  const std::optional<EarlierTurn>& earlier = options_.earlier;
+  return earlier && earlier->tail_keys > 0 && depth_ == earlier->keys;
+}
+
 bool PromptSearch::found_conversation() const {
+  // A new copy of a shared prefix has too few forks.
+  if (found_only_earlier_runs()) return false;
   if (depth_ <= kStoredShareOfNewMax * static_cast<double>(keys_.size())) return false;
   return !found_shared_prefix();
 }
@@ -78,20 +125,49 @@ bool PromptSearch::has_gap() const {
   return std::find(found_.begin() + std::min(options_.dispensable, depth_), end, false) != end;
 }
 
-/// A client that has moved the conversation to another node has left a hint.
+/// Whether another client may have continued the earlier turn elsewhere, and has not told its home.
+/// In a large cluster, no hint leads to single chunks behind runs.
+bool PromptSearch::may_have_left_without_hint() const {
+  const std::optional<EarlierTurn>& earlier = options_.earlier;
+  if (!earlier) return false;
+  const bool is_behind_runs = earlier->tail_keys > 0 && earlier->keys > 0;
+  return earlier->is_small_share || (is_behind_runs && nodes_.size() > kAskAllNodesMax);
+}
+
+/// For the home of the earlier turn: the conversation still ends in single chunks, and on this
+/// node.
+bool PromptSearch::has_earlier_tail(const NodeAnswer& answer) const {
+  const uint32_t chunks = options_.earlier->tail_keys;
+  const TailAnswer* const tail = tail_of(answer.node, depth_);
+  if (!found_only_earlier_runs() || tail == nullptr) return false;
+  const auto missing = std::ranges::find(tail->held, false);
+  // Further runs may be stored as single chunks too.
+  if (missing == tail->held.end() && !found_all()) return false;
+  if (missing - tail->held.begin() < chunks || tail->forks >= kForksOfSharedMin) return false;
+  if (names_other_node(tail->hints, chunks, nodes_[answer.node].id)) return false;
+  if (!may_have_left_without_hint()) return true;
+  const bool has_searched = has_asked_all_ || asked_gap_;
+  return has_searched && answers_.size() == asked_count_ && hinted_nodes().empty();
+}
+
 bool PromptSearch::is_final(const NodeAnswer& answer) const {
   const Candidate& node = nodes_[answer.node];
   if (!node.takes_puts || answer.link != LinkHealth::good) return false;
-  if (!found_conversation() || !answer.held[depth_ - 1] || scattered(answer)) return false;
-  if (has_gap()) return false;
+  if ((depth_ > 0 && !answer.held[depth_ - 1]) || scattered(answer) || has_gap()) return false;
   const std::optional<EarlierTurn>& earlier = options_.earlier;
   if (!earlier || node.id != earlier->home) {
-    return is_named_at_anchor(node.id) && hinted_nodes().empty();
+    return found_conversation() && is_named_at_anchor(node.id) && hinted_nodes().empty();
   }
-  const bool has_moved = std::ranges::any_of(answer.hints, [&](const HolderHint& hint) {
-    return hint.position >= earlier->keys && hint.holder != node.id;
-  });
-  return !has_moved && answer.held[earlier->keys - 1];
+  if (names_other_node(answer.hints, earlier->keys, node.id)) return false;
+  if (earlier->keys > 0 && !answer.held[earlier->keys - 1]) return false;
+  return found_conversation() || has_earlier_tail(answer);
+}
+
+bool PromptSearch::home_suffices() const {
+  return options_.earlier && std::ranges::any_of(answers_, [this](const NodeAnswer& answer) {
+           const bool is_home = nodes_[answer.node].id == options_.earlier->home;
+           return is_home && answer.held == found_ && is_final(answer);
+         });
 }
 
 void PromptSearch::ask(uint32_t node) {
@@ -106,6 +182,7 @@ bool PromptSearch::may_ask_more() const {
 }
 
 void PromptSearch::ask_all() {
+  has_asked_all_ = true;
   for (uint32_t node = 0; node < nodes_.size(); ++node) {
     if (nodes_[node].reachable) ask(node);
   }
@@ -121,6 +198,7 @@ std::vector<uint32_t> PromptSearch::next_round() {
   const auto is_scattered = [this](const NodeAnswer& answer) { return scattered(answer); };
   if (nodes_.size() <= kAskAllNodesMax || options_.unrelated ||
       (nodes_.size() <= kNodesMax && std::any_of(answers_.begin(), answers_.end(), is_scattered))) {
+    std::ranges::copy(hinted_nodes(), std::back_inserter(named_));
     ask_all();
   } else {
     follow_hints();
@@ -147,14 +225,21 @@ void PromptSearch::ask_first() {
     const auto node = index_of(nodes_, id);
     if (node && may_ask_more()) ask(*node);
   }
-  if (options_.expects_all || options_.expects_only || !named_.empty()) return;
+  if (options_.expects_all || options_.expects_only) return;
+  if (!named_.empty()) {
+    if (may_have_left_without_hint()) ask_others_too(options_.earlier->keys);
+    return;
+  }
   if (own.empty()) ask_possible_homes();
   // Without a known prefix, all clients would ask the same keepers, for their system prompt.
-  const uint32_t gap = options_.expected_keys;
-  if (gap == 0 || gap >= keys_.size() || options_.unrelated) return;
-  // A round that leaves the host takes a round trip anyway.
+  if (options_.expected_keys > 0 && !options_.unrelated) ask_others_too(options_.expected_keys);
+}
+
+/// A round that leaves the host takes a round trip anyway. `gap`: the first key that the nodes of
+/// this round probably lack.
+void PromptSearch::ask_others_too(uint32_t gap) {
   const auto is_remote = [this](uint32_t node) { return !nodes_[node].local; };
-  if (std::ranges::none_of(round_, is_remote)) return;
+  if (gap >= keys_.size() || std::ranges::none_of(round_, is_remote)) return;
   nodes_.size() <= kAskAllNodesMax ? ask_all() : ask_keepers(gap, gap);
 }
 

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <optional>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "cluster/candidates.h"
@@ -33,6 +34,15 @@ struct NodeAnswer {
   LinkHealth link = LinkHealth::good;
 };
 
+/// What one node says about the single chunks that follow some keys of a prompt, which are runs.
+struct TailAnswer {
+  uint32_t node = 0;
+  uint32_t runs = 0;       // before the chunks
+  std::vector<bool> held;  // by chunk; this and the others as in NodeAnswer
+  uint32_t forks = 0;
+  std::vector<HolderHint> hints{};
+};
+
 /// A prefix with so many different successors is popular: many nodes hold it.
 inline constexpr uint32_t kForksOfPopular = 8;
 
@@ -45,7 +55,12 @@ inline constexpr double kStoredShareOfNewMax = 0.25;
 /// An earlier prompt of this client, with which the present one begins.
 struct EarlierTurn {
   NodeId home{};
-  uint32_t keys = 0;  // at least 1
+  uint32_t keys = 0;
+  /// Not 0: the conversation has no run of its own, and so many single chunks behind the keys.
+  /// Otherwise `keys` is at least 1.
+  uint32_t tail_keys = 0;
+  /// The present prompt is so much longer that another client may have taken it for a new one.
+  bool is_small_share = false;
 };
 
 class PromptSearch {
@@ -80,6 +95,14 @@ class PromptSearch {
   std::vector<uint32_t> next_round();
   /// `answer.held` has an entry for each key.
   void add(NodeAnswer answer);
+  /// Answers for the same runs have the same number of chunks.
+  void add(TailAnswer answer) { tails_.push_back(std::move(answer)); }
+
+  /// The answers so far, as those of a search for the single chunks behind so many runs. `chunks`
+  /// outlive the result.
+  PromptSearch of_tail(uint32_t runs, std::span<const ChunkKey> chunks) const;
+  /// Whether some node holds a single chunk behind so many runs that this node lacks.
+  bool lacks_tail(uint32_t node, uint32_t runs) const;
 
   const std::vector<NodeAnswer>& answers() const { return answers_; }
   bool asked(uint32_t node) const { return asked_[node]; }
@@ -95,6 +118,9 @@ class PromptSearch {
   /// The answer of the conversation's home, which the earlier turn or a hint has named, has ended
   /// the search.
   bool ended_at_home() const { return ended_at_home_; }
+  /// The home of the earlier turn has all found keys, and its answer will end the search. So the
+  /// caller need not wait for other nodes of this round.
+  bool home_suffices() const;
   /// Whether some node holds the key.
   bool found(size_t key) const { return found_[key]; }
   bool found_all() const { return found_count_ == found_.size(); }
@@ -112,10 +138,15 @@ class PromptSearch {
   bool may_ask_more() const;
   void ask_all();
   void ask_first();
+  void ask_others_too(uint32_t gap);
   void ask_possible_homes();
   void ask_neighbours();
   bool is_named_at_anchor(NodeId node) const;
   bool has_gap() const;
+  const TailAnswer* tail_of(uint32_t node, uint32_t runs) const;
+  bool found_only_earlier_runs() const;
+  bool may_have_left_without_hint() const;
+  bool has_earlier_tail(const NodeAnswer& answer) const;
   bool is_final(const NodeAnswer& answer) const;
   std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();
@@ -133,8 +164,10 @@ class PromptSearch {
   uint32_t asked_count_ = 0;
   uint32_t rounds_ = 0;
   std::optional<uint32_t> asked_gap_;  // for which the search has last asked the keepers
+  bool has_asked_all_ = false;
   bool ended_at_home_ = false;
   std::vector<NodeAnswer> answers_;
+  std::vector<TailAnswer> tails_;
   std::vector<bool> found_;
   size_t found_count_ = 0;
   uint32_t depth_ = 0;

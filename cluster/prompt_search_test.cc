@@ -239,6 +239,90 @@ TEST(PromptSearchTest, no_answer_is_final_if_the_conversation_may_be_elsewhere) 
   }
 }
 
+/// Node 1 has five single chunks of an earlier turn of the client on host 0. They follow a shared
+/// prefix of so many runs, which all nodes have.
+struct ShortTurn {
+  ShortTurn(uint32_t nodes, uint32_t shared_runs) : cluster(nodes) {
+    cluster.move_client(0);
+    const PromptKeys shared = prompt_of({}, 1, shared_runs);
+    for (KeysOfNode& node : cluster.nodes) node.store(shared);
+    keys = prompt_of(shared, 2, 1);
+    cluster.tail = prompt_of({}, 3, 16);
+    cluster.runs_before_tail = shared_runs;
+    cluster.nodes[1].store(cluster.tail, 0, 5);
+    earlier = {cluster.members[1].id, shared_runs, 5};
+  }
+  PromptSearch search() { return cluster.search(keys, {.earlier = earlier}); }
+  TestCluster cluster;
+  PromptKeys keys;
+  EarlierTurn earlier;
+};
+
+TEST(PromptSearchTest, the_answer_of_a_home_is_final_for_a_conversation_without_a_run) {
+  for (const auto& [nodes, shared_runs] : {std::pair(8u, 0u), {8u, 3u}, {100u, 0u}}) {
+    ShortTurn turn(nodes, shared_runs);
+    EXPECT_TRUE(turn.search().home_suffices());
+    EXPECT_EQ(turn.cluster.rounds, (AskedRounds{{0, 1}}));
+  }
+}
+
+TEST(PromptSearchTest, no_answer_is_final_if_a_conversation_without_a_run_may_be_elsewhere) {
+  const std::vector<std::function<void(TestCluster*)>> changes = {
+      [](TestCluster* cluster) { cluster->nodes[1].held.erase(ChunkKeyHash()(cluster->tail[1])); },
+      [](TestCluster* cluster) { cluster->nodes[1].held.erase(ChunkKeyHash()(cluster->tail[4])); },
+      [](TestCluster* cluster) { cluster->nodes[1].store(cluster->tail); },
+      [](TestCluster* cluster) { cluster->tail.clear(); },  // as a node of 0.4.0 answers
+      [](TestCluster* cluster) {
+        const PromptKeys stored(cluster->tail.begin(), cluster->tail.begin() + 5);
+        for (const uint64_t branch : {4u, 5u})
+          cluster->nodes[1].answer(1, prompt_of(stored, branch, 1));
+      },
+      [](TestCluster* cluster) {  // another client has moved it
+        const PromptSearch found = cluster->search(cluster->tail);
+        for (const HintToSend& hint : forwarding_hints(cluster->tail.size(), found, 5)) {
+          const uint64_t chunk = ChunkKeyHash()(cluster->tail[hint.position]);
+          cluster->nodes[hint.owner].index.add_hint(chunk, cluster->members[5].id);
+        }
+      }};
+  for (const uint32_t shared_runs : {0u, 3u}) {
+    for (size_t i = 0; i < changes.size(); ++i) {
+      ShortTurn turn(8, shared_runs);
+      changes[i](&turn.cluster);
+      EXPECT_FALSE(turn.search().ended_at_home()) << i;
+      EXPECT_EQ(turn.cluster.asked(), 8u) << i;
+    }
+  }
+}
+
+TEST(PromptSearchTest, one_round_asks_the_home_and_others_if_its_answer_alone_cannot_be_final) {
+  for (const auto& [nodes, shared_runs] : {std::pair(8u, 0u), {100u, 0u}, {100u, 3u}}) {
+    ShortTurn turn(nodes, shared_runs);
+    turn.earlier.is_small_share = shared_runs == 0;
+    EXPECT_TRUE(turn.search().ended_at_home());
+    EXPECT_EQ(turn.cluster.rounds.size(), 1u);
+    EXPECT_GT(turn.cluster.asked(), 2u);
+
+    turn.cluster.move_client(7);  // its client does not see the single chunks
+    turn.cluster.tail.clear();
+    ASSERT_EQ(turn.cluster.serve(turn.keys, {.expected_keys = shared_runs}), 7u);
+    turn.cluster.move_client(0);
+    turn.cluster.tail = prompt_of({}, 3, 16);
+    EXPECT_TRUE(turn.search().found_all()) << nodes;
+  }
+}
+
+TEST(PromptSearchTest, the_home_gets_a_copy_of_the_single_chunks_at_the_end_of_a_prompt) {
+  ShortTurn turn(8, 3);
+  turn.keys.pop_back();
+  const auto copies = [&turn] {
+    const PromptSearch found = turn.search();
+    return plan_prompt(turn.cluster.members, turn.keys, found, turn.keys[0], 0).copies.size();
+  };
+  EXPECT_EQ(copies(), 1u);
+  turn.cluster.nodes[0].store(turn.cluster.tail, 0, 5);
+  EXPECT_EQ(copies(), 0u);
+}
+
 TEST(PromptSearchTest, no_answer_is_final_for_keys_that_a_released_client_has_spread) {
   TestCluster cluster(4);
   const PromptKeys keys = prompt_of({}, 1, 60);

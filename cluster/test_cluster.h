@@ -61,7 +61,11 @@ struct TestCluster {
     rounds.clear();
     for (std::vector<uint32_t> round; !(round = found.next_round()).empty();) {
       for (const uint32_t node : round) {
-        if (members[node].reachable) found.add(nodes[node].answer(node, keys));
+        if (!members[node].reachable) continue;
+        found.add(nodes[node].answer(node, keys));
+        if (tail.empty()) continue;
+        const NodeAnswer its = nodes[node].answer(node, tail);
+        found.add(TailAnswer{node, runs_before_tail, its.held, its.forks, its.hints});
       }
       rounds.push_back(round);
     }
@@ -101,6 +105,8 @@ struct TestCluster {
 
   std::vector<Candidate> members;
   std::vector<KeysOfNode> nodes;
+  PromptKeys tail;  // single chunks, for which searches ask each node too
+  uint32_t runs_before_tail = 0;
   std::vector<std::vector<uint32_t>> rounds;  // of the last search
 };
 }  // namespace terrace::testing

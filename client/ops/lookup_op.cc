@@ -100,24 +100,25 @@ std::unique_ptr<ClientOp> make_lookup(std::span<const ChunkKey> keys, uint32_t l
 }
 
 std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> request,
-                                      std::shared_ptr<proto::PromptFacts> facts) {
+                                      std::shared_ptr<proto::LookupReply> reply) {
   const size_t count = request->keys().size() / sizeof(ChunkKey);
   RequestOp::Parts parts = parts_of(std::move(request), count);
   parts.request_kind = MessageKind::lookup_request;
   parts.reply_kind = MessageKind::lookup_reply;
-  parts.read = [count, facts = std::move(facts)](Operations* operations, uint32_t node,
+  parts.read = [count, reply = std::move(reply)](Operations* operations, uint32_t node,
                                                  const Message& message,
                                                  Completion* out) -> Status {
-    TERRACE_ASSIGN_OR_RETURN(proto::LookupReply reply, parse_lookup(message));
-    if (facts != nullptr) facts->Swap(reply.mutable_prompt());
-    return read_lookup(reply, count, operations, node, out);
+    TERRACE_ASSIGN_OR_RETURN(proto::LookupReply parsed, parse_lookup(message));
+    TERRACE_RETURN_IF_ERROR(read_lookup(parsed, count, operations, node, out));
+    if (reply != nullptr) reply->Swap(&parsed);
+    return ok_status();
   };
   return std::make_unique<RequestOp>(std::move(parts));
 }
 
 std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
                                             NamespaceId runs_ns, std::vector<size_t> keys,
-                                            std::shared_ptr<std::optional<uint32_t>> run) {
+                                            std::shared_ptr<proto::LookupReply> reply) {
   RequestOp::Parts parts = parts_of(request, 0);
   parts.request_kind = MessageKind::lookup_request;
   parts.reply_kind = MessageKind::lookup_reply;
@@ -127,14 +128,13 @@ std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest
     request->mutable_chunks()->set_runs_namespace_id(id);
     return ok_status();
   };
-  parts.read = [keys = std::move(keys), run = std::move(run)](Operations* operations, uint32_t node,
-                                                              const Message& message,
-                                                              Completion* out) -> Status {
-    TERRACE_ASSIGN_OR_RETURN(const proto::LookupReply reply, parse_lookup(message));
-    if (!reply.has_run()) return read_lookup(reply, 0, operations, node, out);
-    if (reply.run() >= keys.size()) return malformed_lookup("a run that was not asked for");
-    *run = reply.run();
-    return read_lookup(reply, keys[reply.run()], operations, node, out);
+  parts.read = [keys = std::move(keys), reply = std::move(reply)](
+                   Operations* operations, uint32_t node, const Message& message,
+                   Completion* out) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(*reply, parse_lookup(message));
+    if (!reply->has_run()) return read_lookup(*reply, 0, operations, node, out);
+    if (reply->run() >= keys.size()) return malformed_lookup("a run that was not asked for");
+    return read_lookup(*reply, keys[reply->run()], operations, node, out);
   };
   return std::make_unique<RequestOp>(std::move(parts));
 }

@@ -16,8 +16,8 @@ class MessageLite;
 
 namespace terrace {
 namespace proto {
+class LookupReply;
 class LookupRequest;
-class PromptFacts;
 }  // namespace proto
 
 class RequestOp final : public ClientOp {
@@ -51,14 +51,14 @@ class RequestOp final : public ClientOp {
 // All operations of this kind. The caller has checked the arguments.
 std::unique_ptr<ClientOp> make_lookup(std::span<const ChunkKey> keys, uint32_t lease_ms,
                                       bool uncounted);
-/// A lookup of a search. `facts` gets what the node says of the prompt; it may be null.
+/// A lookup of a search. `reply` gets the node's whole reply; it may be null.
 std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> request,
-                                      std::shared_ptr<proto::PromptFacts> facts);
-/// A lookup with LookupRequest.chunks, whose runs are in `runs_ns`. If the node names a run, `run`
-/// gets it, and the completion has keys[run] infos.
+                                      std::shared_ptr<proto::LookupReply> reply);
+/// The same with LookupRequest.chunks, whose runs are in `runs_ns`. If the reply names a run, the
+/// completion has keys[run] infos.
 std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
                                             NamespaceId runs_ns, std::vector<size_t> keys,
-                                            std::shared_ptr<std::optional<uint32_t>> run);
+                                            std::shared_ptr<proto::LookupReply> reply);
 std::unique_ptr<ClientOp> make_describe(std::span<const ChunkKey> keys, uint32_t deadline_ms);
 std::unique_ptr<ClientOp> make_match(std::span<const GroupKeys> groups, uint32_t lease_ms,
                                      bool uncounted);

@@ -43,24 +43,28 @@ SearchPart CheckpointParts::with_keys(size_t part, BlockRange blocks) const {
   return out;
 }
 
+std::vector<SearchPart> CheckpointParts::parts_for(size_t run) {
+  std::vector<SearchPart> parts;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    const BlockRange blocks = grid_.blocks_for(parts_[p], run);
+    if (blocks.size() == 0) continue;
+    parts.push_back(with_keys(p, blocks));
+    derived_[p].push_back({blocks.first, parts.back().keys});
+  }
+  return parts;
+}
+
 std::vector<SearchPart> CheckpointParts::ask_for(size_t run) {
   asked_.clear();
   if (std::ranges::count(asked_runs_, run) > 0) return {};
   asked_runs_.push_back(run);
-  for (size_t p = 0; p < parts_.size(); ++p) {
-    const BlockRange blocks = grid_.blocks_for(parts_[p], run);
-    if (blocks.size() == 0) continue;
-    asked_.push_back(with_keys(p, blocks));
-    derived_[p].push_back({blocks.first, asked_.back().keys});
-  }
+  asked_ = parts_for(run);
   return asked_;
 }
 
 void CheckpointParts::take(std::span<const KeyInfo> found) {
   if (asked_.empty()) return;
-  size_t keys = 0;
-  for (const SearchPart& part : asked_) keys += part.keys.size();
-  const std::span<const KeyInfo> own = found.last(keys);
+  const std::span<const KeyInfo> own = found.last(count_keys(asked_));
   const std::vector<KeyInfo> merged = merge_shards(asked_, {own.begin(), own.end()});
   std::span<const KeyInfo> rest = merged;
   for (const Group& group : groups_) {

@@ -18,8 +18,9 @@ class CheckpointParts {
   /// The engine needs no checkpoint of a shorter prefix.
   size_t first_token() const;
 
-  /// The parts of a search for the checkpoints of a hit that ends in this run. Empty: there are
-  /// none, or an earlier search had them.
+  /// The parts of a search for the checkpoints of a hit that ends in this run.
+  std::vector<SearchPart> parts_for(size_t run);
+  /// The same, for the next search. Empty: there are none, or an earlier search had them.
   std::vector<SearchPart> ask_for(size_t run);
   /// The result of that search, for each key. The keys of other parts may come first.
   void take(std::span<const KeyInfo> found);

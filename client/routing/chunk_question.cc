@@ -32,6 +32,7 @@ std::unique_ptr<ChunkQuestion> ChunkQuestion::of(std::span<const SearchPart> par
                                                  const RunGrid& grid) {
   if (grid.runs == 0 || grid.run_tokens == 0) return nullptr;
   ChunkQuestion question(grid);
+  question.has_first_part_ = parts[0].runs.info != nullptr;
   for (const SearchPart& part : parts) {
     if (part.runs.info == nullptr) continue;
     const size_t run_tokens = size_t{part.runs.info->run_chunks} * part.block_tokens;
@@ -62,20 +63,38 @@ bool ChunkQuestion::add(const SearchPart& part) {
   return true;
 }
 
+uint32_t ChunkQuestion::tail_keys(const ChunkMessage& message) const {
+  if (!has_first_part_ || message.group > 0 || groups_[0].is_split) return 0;
+  return static_cast<uint32_t>(blocks_in_run(groups_[0].part, grid_));
+}
+
+/// Of the names of one run.
+size_t ChunkQuestion::run_bytes(const Group& group) const {
+  return blocks_in_run(group.part, grid_) * (sizeof(uint32_t) + group.part.named->longest_name);
+}
+
+/// In all messages together.
+size_t ChunkQuestion::bytes_for_each_run() const {
+  size_t bytes = 0;
+  for (const Group& group : groups_) bytes += run_bytes(group);
+  return bytes;
+}
+
+size_t ChunkQuestion::fitting_runs() const {
+  size_t fitting = std::min<size_t>(kKeysPerRequestMax, kAllNamesBytesMax / bytes_for_each_run());
+  for (const Group& group : groups_) fitting = std::min(fitting, kNamesBytesMax / run_bytes(group));
+  return std::clamp<size_t>(fitting, 1, grid_.runs);
+}
+
+RunRange ChunkQuestion::last_runs() const {
+  return {grid_.runs - fitting_runs(), grid_.runs};
+}
+
 RunRange ChunkQuestion::runs_from(size_t stored, size_t expected) const {
-  size_t fitting = kKeysPerRequestMax;
-  size_t all_bytes = 0;  // for a run
-  for (const Group& group : groups_) {
-    const size_t name_bytes = sizeof(uint32_t) + group.part.named->longest_name;
-    const size_t bytes = blocks_in_run(group.part, grid_) * name_bytes;
-    all_bytes += bytes;
-    fitting = std::min({fitting, kNamesBytesMax / bytes, kAllNamesBytesMax / all_bytes});
-  }
-  if (stored > 0) {
-    const size_t of_turn = std::min<size_t>(kNextTurnTokens / grid_.run_tokens, kKeysPerRequestMax);
-    fitting = std::max(fitting, std::min(of_turn, kNextTurnBytesMax / all_bytes));
-  }
-  fitting = std::clamp<size_t>(fitting, 1, grid_.runs);
+  const size_t of_turn =
+      std::min({kNextTurnTokens / grid_.run_tokens, kNextTurnBytesMax / bytes_for_each_run(),
+                size_t{kKeysPerRequestMax}, grid_.runs});
+  const size_t fitting = std::max(fitting_runs(), of_turn);
   const size_t first = std::max(stored, std::min(expected, grid_.runs - fitting));
   return {std::min(first, grid_.runs), std::min(first + fitting, grid_.runs)};
 }

@@ -41,8 +41,12 @@ class ChunkQuestion {
   NamespaceId namespace_of(const ChunkMessage& message) const {
     return groups_[message.group].part.ns;
   }
-  /// As many runs as the messages take, of those in which a hit may end. The hit has at least
-  /// `stored` runs, and probably `expected`.
+  /// LookupRequest::tail_keys of the message. 0: it lacks chunks of a run of the first part.
+  uint32_t tail_keys(const ChunkMessage& message) const;
+  /// As many of the prompt's last runs as the messages take.
+  RunRange last_runs() const;
+  /// For the home of an earlier turn, whose hit has at least `stored` runs, and probably
+  /// `expected`: as many runs as the messages take, of those in which the hit may end.
   RunRange runs_from(size_t stored, size_t expected) const;
   /// Sets all but the id of the namespace. `run_keys`: of all runs, in the first shard. Returns for
   /// each of the runs how many infos an answer has.
@@ -58,8 +62,12 @@ class ChunkQuestion {
   };
   explicit ChunkQuestion(const RunGrid& grid) : grid_(grid) {}
   bool add(const SearchPart& part);
+  size_t run_bytes(const Group& group) const;
+  size_t bytes_for_each_run() const;
+  size_t fitting_runs() const;
 
   RunGrid grid_;
+  bool has_first_part_ = false;  // in the first group
   std::vector<Group> groups_;
 };
 

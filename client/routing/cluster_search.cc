@@ -1,6 +1,7 @@
 #include "client/routing/cluster_search.h"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "base/limits.h"
@@ -21,6 +22,40 @@ constexpr int kLooksPerPatience = 8;
 
 bool in_own_tier(const KeyInfo& info) {
   return info.code == StatusCode::kOk && info.tiers != mask_of(Tier::shared);
+}
+
+/// Those within the first `keys` keys of a request, whose first key has the position `first`.
+void add_hints_of(const proto::PromptFacts& facts, uint32_t first, size_t keys,
+                  std::vector<HolderHint>* hints) {
+  const int count = std::min(facts.hint_positions_size(), facts.hint_holders_size());
+  for (int i = 0; i < count; ++i) {
+    if (facts.hint_positions(i) >= keys) continue;
+    hints->push_back({first + facts.hint_positions(i), NodeId{facts.hint_holders(i)}});
+  }
+}
+
+/// What one node says about the first ones of some keys.
+struct NodeInfos {
+  uint32_t node = 0;
+  std::span<const KeyInfo> infos;
+};
+
+/// Takes each key from the first node that has it in a tier of its own, or else in the shared tier.
+ClusterSearch::Found first_holders(std::span<const NodeInfos> nodes, size_t keys) {
+  ClusterSearch::Found found{std::vector<KeyInfo>(keys),
+                             std::vector<uint32_t>(keys, ClusterSearch::kNoNode)};
+  for (const bool shared : {false, true}) {
+    for (const auto& [node, infos] : nodes) {
+      for (size_t i = 0; i < infos.size(); ++i) {
+        if (found.holders[i] != ClusterSearch::kNoNode || infos[i].code != StatusCode::kOk)
+          continue;
+        if (!shared && !in_own_tier(infos[i])) continue;
+        found.holders[i] = node;
+        found.infos[i] = infos[i];
+      }
+    }
+  }
+  return found;
 }
 }  // namespace
 
@@ -164,6 +199,7 @@ void ClusterSearch::send_more(uint32_t node) {
     request->set_lease_ms(query_.lease_ms);
     request->set_uncounted(true);
     request->set_prompt(prompts_ && piece.part == 0 && nodes_.slots.size() > 1);
+    request->set_tail_keys(tail_keys(piece));
     request->set_request(query_.request);
     if (query_.request) request->set_client(context_.client_number);
     if (const size_t next = piece.first + piece.count; next < part.keys.size()) {
@@ -171,20 +207,44 @@ void ClusterSearch::send_more(uint32_t node) {
     } else if (part.next) {
       request->set_next(pack_keys({&*part.next, 1}));
     }
-    const auto facts = std::make_shared<proto::PromptFacts>();
+    const auto whole = std::make_shared<proto::LookupReply>();
     ClientOp::Head head = head_;
     head.ns = part.ns;
     head.node = nodes_.slots[node];
     context_.operations->submit_part(
-        make_search(std::move(request), facts), head,
-        [self = shared_from_this(), node, piece, facts](Completion reply) {
-          self->take(node, piece, std::move(reply), *facts);
+        make_search(std::move(request), whole), head,
+        [self = shared_from_this(), node, piece, whole](Completion reply) {
+          self->take(node, piece, std::move(reply), *whole);
         });
   }
 }
 
+/// The part with the first part's tail. It follows the runs and their cold parts.
+std::optional<size_t> ClusterSearch::first_tail() const {
+  const size_t part = query_.parts.size() > 1 && query_.parts[1].cold ? 2 : 1;
+  return part < query_.parts.size() && query_.parts[part].tail ? std::optional(part) : std::nullopt;
+}
+
+/// LookupRequest::tail_keys of the piece.
+uint32_t ClusterSearch::tail_keys(const Piece& piece) const {
+  const SearchPart& part = query_.parts[piece.part];
+  const bool has_it_whole = piece.first == 0 && piece.count >= part.keys.size();
+  const bool is_wanted = piece.part == first_tail() && has_it_whole && nodes_.slots.size() > 1;
+  return is_wanted ? static_cast<uint32_t>(part.keys.size()) : 0;
+}
+
+void ClusterSearch::add_tail(uint32_t node, size_t runs, std::span<const KeyInfo> chunks,
+                             const proto::PromptFacts& facts) {
+  if (over_ || asked_[node].hidden) return;
+  TailAnswer tail{node, static_cast<uint32_t>(runs), {}, facts.forks()};
+  std::ranges::transform(chunks, std::back_inserter(tail.held), in_own_tier);
+  add_hints_of(facts, 0, chunks.size(), &tail.hints);
+  lead_->add(std::move(tail));
+}
+
 void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
-                         const proto::PromptFacts& facts) {
+                         const proto::LookupReply& whole) {
+  const proto::PromptFacts& facts = whole.prompt();
   Asked& asked = asked_[node];
   if (reply.status.ok() && piece.part == 0 && piece.first == 0) {
     context_.operations->links().session(nodes_.slots[node]).record_lookup(asked.since);
@@ -215,6 +275,9 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
     has_shared_copies_ |= prompts_ && !in_own_tier(reply.keys[i]);
     --missing_;
   }
+  if (const uint32_t chunks = tail_keys(piece); chunks > 0 && whole.has_tail()) {
+    add_tail(node, first_keys_[1], std::span(reply.keys).first(chunks), whole.tail());
+  }
   if (piece.part == 0) {
     add_facts(piece, facts, &asked);
     if (++asked.lead_answered == lead_pieces_) {
@@ -229,12 +292,16 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
 
 /// The node has answered for the first part, and has some keys.
 void ClusterSearch::ask_holder(uint32_t node) {
-  const Asked& asked = asked_[node];
-  if (asked.wanted < pieces_.size()) ask(node, pieces_.size());
+  Asked& asked = asked_[node];
+  if (asked.wanted < pieces_.size()) {
+    asked.asked_again = true;
+    ask(node, pieces_.size());
+  }
   const std::vector<bool>& held = asked.answer.held;
   const auto depth = static_cast<size_t>(held.rend() - std::find(held.rbegin(), held.rend(), true));
   if (query_.chunks == nullptr || depth == 0 || depth == held.size()) return;
   if (asked.chunks == nullptr || !asked.chunks->was_asked_for(depth)) {
+    asked.asked_again = true;
     ask_for_chunks(node, {depth, depth + 1});
   }
 }
@@ -250,26 +317,37 @@ void ClusterSearch::ask_for_chunks(uint32_t node, RunRange runs) {
     auto request = std::make_shared<proto::LookupRequest>();
     request->set_lease_ms(query_.lease_ms);
     request->set_uncounted(true);
+    const uint32_t chunks = nodes_.slots.size() > 1 ? question.tail_keys(messages[message]) : 0;
+    request->set_tail_keys(chunks);
+    if (chunks > 0 && query_.request) {
+      request->set_request(true);
+      request->set_client(context_.client_number);
+    }
     std::vector<size_t> keys =
         question.write(messages[message], runs, lead.keys, request->mutable_chunks());
-    const auto run = std::make_shared<std::optional<uint32_t>>();
+    const auto whole = std::make_shared<proto::LookupReply>();
     ClientOp::Head head = head_;
     head.ns = question.namespace_of(messages[message]);
     head.node = nodes_.slots[node];
     context_.operations->submit_part(
-        make_chunk_search(std::move(request), lead.ns, std::move(keys), run), head,
-        [self = shared_from_this(), node, answer, message, run](Completion reply) {
+        make_chunk_search(std::move(request), lead.ns, std::move(keys), whole), head,
+        [self = shared_from_this(), node, runs, answer, message, chunks, whole](Completion reply) {
           // Without an answer, the caller searches for the chunks by their keys.
-          answer->take(message, reply.status.ok() ? *run : std::nullopt, std::move(reply.keys));
+          const bool has_run = reply.status.ok() && whole->has_run();
+          if (has_run && chunks > 0 && whole->has_tail()) {
+            const auto own = std::span(reply.keys).first(chunks);
+            self->add_tail(node, runs.first + whole->run(), own, whole->tail());
+          }
+          const auto run = has_run ? std::optional(whole->run()) : std::nullopt;
+          answer->take(message, run, std::move(reply.keys));
           self->take_chunks(node, reply.lease);
         });
   }
 }
 
 void ClusterSearch::take_chunks(uint32_t node, LeaseId lease) {
-  Asked& asked = asked_[node];
-  if (over_ || !asked.failure.ok()) return context_.operations->grants().release(lease);
-  if (lease != kNoLease) asked.leases.push_back(lease);
+  if (over_ || !asked_[node].failure.ok()) return context_.operations->grants().release(lease);
+  if (lease != kNoLease) chunk_leases_.push_back(lease);
   advance();
 }
 
@@ -325,26 +403,29 @@ void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& fact
   if (piece.first == 0 && facts.has_claim_stamp()) asked->claim_stamp = facts.claim_stamp();
   if (piece.first == 0) answer.copies = std::max(facts.copies(), 1u);
   if (answer.hot == piece.first) answer.hot += std::min(facts.hot(), piece.count);
-  const int hints = std::min(facts.hint_positions_size(), facts.hint_holders_size());
-  for (int i = 0; i < hints; ++i) {
-    if (facts.hint_positions(i) >= piece.count) continue;
-    answer.hints.push_back({piece.first + facts.hint_positions(i), NodeId{facts.hint_holders(i)}});
-  }
+  add_hints_of(facts, piece.first, piece.count, &answer.hints);
 }
 
 void ClusterSearch::advance() {
   // Each node reports the shared tier's copies, but another one may have them in a faster tier.
   if (missing_ == 0 && !query_.request && !has_shared_copies_) return finish();
+  const bool home_suffices = lead_->home_suffices() && !lacks_other_parts(true);
+  for (auto& [node, asked] : asked_) {
+    const Candidate& its = nodes_.candidates[node];
+    asked.needless = home_suffices && !its.local && its.id != earlier_->home;
+  }
   const auto waits = [](const auto& entry) {
     return entry.second.waits() && !entry.second.overdue;
   };
-  if (std::any_of(asked_.begin(), asked_.end(), waits)) return;
+  const auto holds_up_round = [&waits](const auto& entry) {
+    return waits(entry) && !entry.second.asked_again;
+  };
+  if (std::any_of(asked_.begin(), asked_.end(), holds_up_round)) return;
   Loop* const loop = context_.operations->loop();
   if (loop->now() >= head_.deadline && !asked_.empty()) return finish();
   const std::vector<uint32_t> round = lead_->next_round();
-  for (const uint32_t node : round) {
-    if (!asked_.contains(node)) ask_first_time(node);
-  }
+  ask_round(round);
+  if (round.empty() && std::any_of(asked_.begin(), asked_.end(), waits)) return;
   if (round.empty() && !ask_for_other_parts()) {
     const auto needed = [this](const auto& entry) {
       return entry.second.waits() && expected(entry.first);
@@ -358,31 +439,77 @@ void ClusterSearch::advance() {
   loop->arm(&silence_, loop->now() + context_.patience / kLooksPerPatience);
 }
 
-void ClusterSearch::ask_first_time(uint32_t node) {
+void ClusterSearch::ask_round(std::span<const uint32_t> round) {
+  for (const uint32_t node : round) {
+    if (!asked_.contains(node)) ask_first_time(node);
+  }
+  if (round.empty() || lead_->depth() > 0 || !query_.on_unknown_prompt) return;
+  if (std::ranges::any_of(round, [this](uint32_t node) { return is_likely(node); })) return;
+  if (!std::exchange(has_told_unknown_prompt_, true)) query_.on_unknown_prompt();
+}
+
+/// Whether something says that the node has keys, before it has answered.
+bool ClusterSearch::is_likely(uint32_t node) const {
   const Candidate& candidate = nodes_.candidates[node];
-  const bool likely = candidate.local || nodes_.slots.size() == 1 ||
-                      std::ranges::count(named_holders(), candidate.id) > 0 ||
-                      lead_->was_named(node) || query_.expects_only ||
-                      std::find(expected_.begin(), expected_.end(), node) != expected_.end();
-  ask(node, likely ? pieces_.size() : lead_pieces_);
+  return candidate.local || nodes_.slots.size() == 1 ||
+         std::ranges::count(named_holders(), candidate.id) > 0 || lead_->was_named(node) ||
+         query_.expects_only || std::ranges::find(expected_, node) != expected_.end();
+}
+
+/// Whether a round trip has passed, and has found some of the prompt. Other nodes may have that
+/// prefix too, and a further question to each of them would be the third round trip.
+bool ClusterSearch::has_prefix_from_other_host() const {
+  const auto is_remote = [this](const NodeAnswer& answer) {
+    return !nodes_.candidates[answer.node].local;
+  };
+  return lead_->depth() > 0 && std::ranges::any_of(lead_->answers(), is_remote);
+}
+
+void ClusterSearch::ask_first_time(uint32_t node) {
+  const bool likely = is_likely(node);
+  const bool asks_all_parts = likely || (prompts_ && has_prefix_from_other_host());
+  ask(node, asks_all_parts ? pieces_.size() : lead_pieces_);
   asked_[node].unlikely = !likely;
-  if (!likely || query_.chunks == nullptr) return;
+  if (!asks_all_parts || query_.chunks == nullptr) return;
+  if (!likely) {
+    const size_t depth = lead_->depth();
+    return ask_for_chunks(node, {depth, std::min(depth + 1, first_keys_[1])});
+  }
   const RunRange runs = earlier_
                             ? query_.chunks->runs_from(earlier_->keys, query_.earlier_prompt_runs)
-                            : query_.chunks->runs_from(0, first_keys_[1]);
+                            : query_.chunks->last_runs();
   ask_for_chunks(node, runs);
+}
+
+/// The tokens of the first part's tail that its conversation has stored instead of a run.
+size_t ClusterSearch::stored_tail_tokens() const {
+  const std::optional<size_t> tail = first_tail();
+  if (!tail || lead_->found_conversation()) return 0;
+  size_t key = first_keys_[*tail];
+  while (key < first_keys_[*tail + 1] && found_[key]) ++key;
+  return (key - first_keys_[*tail]) * query_.parts[*tail].block_tokens;
+}
+
+/// Whether a further part lacks keys of the found prefix. `is_next_turn`: the rest of the tail is
+/// new, so no node has it.
+bool ClusterSearch::lacks_other_parts(bool is_next_turn) const {
+  const size_t tail_tokens = stored_tail_tokens();
+  for (size_t p = 1; p < query_.parts.size(); ++p) {
+    const SearchPart& part = query_.parts[p];
+    if (part.cold || part.trailing > 0) continue;
+    size_t count = part.keys_for(query_.parts[0], lead_->prefix());
+    if (part.tail && is_next_turn) count = std::min(count, tail_tokens / part.block_tokens);
+    for (size_t i = 0; i < count; ++i) {
+      if (!found_[first_keys_[p] + i]) return true;
+    }
+  }
+  return false;
 }
 
 /// A rank may have stored on another node than the first one did: after a failover, or as a client
 /// before 0.2. False: there is no node left to ask.
 bool ClusterSearch::ask_for_other_parts() {
-  bool lacks = false;
-  for (size_t p = 1; p < query_.parts.size() && !lacks; ++p) {
-    const SearchPart& part = query_.parts[p];
-    if (part.tail && lead_->ended_at_home()) continue;  // its end is new
-    const size_t count = part.cold ? 0 : part.keys_for(query_.parts[0], lead_->prefix());
-    for (size_t i = 0; i < count && part.trailing == 0; ++i) lacks |= !found_[first_keys_[p] + i];
-  }
+  const bool lacks = lacks_other_parts(lead_->ended_at_home());
   bool asks = false;
   for (uint32_t node = 0; lacks && node < nodes_.slots.size(); ++node) {
     const auto known = asked_.find(node);
@@ -455,6 +582,12 @@ void ClusterSearch::cancel(const Status& why) {
   finish();
 }
 
+void ClusterSearch::abandon() {
+  cancel(error(StatusCode::kCancelled, "the lookup does not need this search"));
+  if (done_) done_ = [](ClusterSearch*) {};
+  context_.operations->grants().release(std::exchange(lease_, kNoLease));
+}
+
 void ClusterSearch::finish() {
   over_ = true;
   context_.operations->loop()->disarm(&silence_);
@@ -474,38 +607,35 @@ void ClusterSearch::finish() {
       [self = shared_from_this()] { std::exchange(self->done_, nullptr)(self.get()); });
 }
 
-void ClusterSearch::choose_holders() {
-  infos_.resize(found_.size());
-  holders_.assign(found_.size(), kNoNode);
-  const std::vector<uint32_t> order = reading_order(nodes_.candidates, lead_->answers());
-  std::vector<LeaseId> leases;
-  for (const bool shared : {false, true}) {
-    for (const uint32_t answer : order) {
-      const uint32_t node = lead_->answers()[answer].node;
-      Asked& asked = asked_[node];
-      for (size_t i = 0; i < asked.infos.size() && asked.failure.ok(); ++i) {
-        const KeyInfo& info = asked.infos[i];
-        if (holders_[i] != kNoNode || info.code != StatusCode::kOk) continue;
-        if (!shared && !in_own_tier(info)) continue;
-        holders_[i] = node;
-        infos_[i] = info;
-        for (const LeaseId lease : std::exchange(asked.leases, {})) leases.push_back(lease);
-      }
-    }
+/// Those that have answered for the first part, and have not failed since.
+std::vector<uint32_t> ClusterSearch::nodes_in_reading_order() const {
+  std::vector<uint32_t> nodes;
+  for (const uint32_t answer : reading_order(nodes_.candidates, lead_->answers())) {
+    const uint32_t node = lead_->answers()[answer].node;
+    if (asked_.at(node).failure.ok()) nodes.push_back(node);
   }
+  return nodes;
+}
+
+void ClusterSearch::choose_holders() {
+  std::vector<NodeInfos> answers;
+  for (const uint32_t node : nodes_in_reading_order())
+    answers.push_back({node, asked_[node].infos});
+  result_ = first_holders(answers, found_.size());
   NodeGrants& grants = context_.operations->grants();
+  std::vector<LeaseId> leases = std::exchange(chunk_leases_, {});
   for (const auto& [node, asked] : asked_) {
-    // The only node may have the chunks of the first run, and no key of this search.
-    const bool may_hold = nodes_.slots.size() == 1 && asked.chunks != nullptr && asked.failure.ok();
+    if (asked.leases.empty()) continue;
+    const bool is_holder = std::ranges::find(result_.holders, node) != result_.holders.end();
     for (const LeaseId lease : asked.leases) {
-      may_hold ? leases.push_back(lease) : grants.release(lease);
+      is_holder ? leases.push_back(lease) : grants.release(lease);
     }
   }
   lease_ = grants.bundle(std::move(leases));
   for (size_t p = 0; p < query_.parts.size() && status_.ok(); ++p) {
     std::vector<uint32_t> slots(query_.parts[p].keys.size(), kNoSlot);
     for (size_t i = 0; i < slots.size(); ++i) {
-      const uint32_t node = holders_[first_keys_[p] + i];
+      const uint32_t node = result_.holders[first_keys_[p] + i];
       if (node != kNoNode) slots[i] = nodes_.slots[node];
     }
     context_.places->set_holders(query_.parts[p].keys, slots);
@@ -528,13 +658,13 @@ void ClusterSearch::explain_missing_keys() {
     if (query_.expects_keys && missing_ > 0) status_.update(failure_of(node));
   }
   const StatusCode code = status_.ok() ? StatusCode::kNotFound : status_.code();
-  for (size_t i = 0; i < infos_.size(); ++i) {
-    if (holders_[i] != kNoNode) continue;
-    infos_[i].code = code;
+  for (size_t i = 0; i < result_.infos.size(); ++i) {
+    if (result_.holders[i] != kNoNode) continue;
+    result_.infos[i].code = code;
     if (prompts_ || i >= expected_.size() || expected_[i] == kNoNode) continue;
     const Status owner = failure_of(expected_[i]);
     if (owner.ok()) continue;
-    infos_[i].code = owner.code();
+    result_.infos[i].code = owner.code();
     status_.update(owner);
   }
 }
@@ -552,6 +682,26 @@ std::optional<std::vector<KeyInfo>> ClusterSearch::chunks_of(uint32_t node, size
   return asked.chunks->infos_of(run);
 }
 
+std::optional<ClusterSearch::Found> ClusterSearch::chunks_of(size_t run) const {
+  std::vector<uint32_t> needed = nodes_behind(run);
+  if (nodes_.slots.size() == 1) {
+    needed = {0};
+  } else if (run > 0) {
+    needed.push_back(result_.holders[run - 1]);
+  } else if (!lead_->ended_at_home()) {
+    return std::nullopt;  // any node may have the first chunks
+  }
+  std::map<uint32_t, std::vector<KeyInfo>> chunks;  // by node
+  std::vector<NodeInfos> answers;
+  for (const uint32_t node : nodes_in_reading_order()) {
+    std::optional<std::vector<KeyInfo>> its = chunks_of(node, run);
+    if (its) answers.push_back({node, chunks[node] = *std::move(its)});
+  }
+  const auto has_answered = [&chunks](uint32_t node) { return chunks.contains(node); };
+  if (!std::ranges::all_of(needed, has_answered)) return std::nullopt;
+  return first_holders(answers, answers.front().infos.size());
+}
+
 /// Whether the node has the end of so many runs in some shard.
 bool ClusterSearch::holds_end(uint32_t node, size_t runs) const {
   for (size_t p = 0; p < query_.parts.size(); ++p) {
@@ -567,7 +717,7 @@ std::vector<uint32_t> ClusterSearch::nodes_behind(size_t runs) const {
   std::vector<uint32_t> nodes;
   for (const auto& [node, asked] : asked_) {
     const bool is_home = earlier_ && earlier_->home == nodes_.candidates[node].id;
-    if (is_home || holds_end(node, runs)) nodes.push_back(node);
+    if (is_home || (!asked.needless && holds_end(node, runs))) nodes.push_back(node);
   }
   return nodes;
 }

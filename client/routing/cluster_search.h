@@ -41,6 +41,14 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     std::shared_ptr<const ChunkQuestion> chunks{};
     size_t earlier_prompt_runs = 0;  // the engine has probably stored all of them since
     PrefillTime prefill{};           // of the engine that computes the missing keys; may be unknown
+    /// Runs at most once, maybe within start(): no node has had a key of the first part so far, and
+    /// the search goes on to nodes that nothing has named. May be empty.
+    std::function<void()> on_unknown_prompt{};
+  };
+  /// What the nodes from which the client should read say about some keys.
+  struct Found {
+    std::vector<KeyInfo> infos;
+    std::vector<uint32_t> holders;  // for each key: that node, or kNoNode
   };
   /// `done` runs once, on a later turn, by `head.deadline`.
   static std::shared_ptr<ClusterSearch> start(const RoutingContext& context,
@@ -49,6 +57,8 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   ClusterSearch(const RoutingContext& context, const ClientOp::Head& head, Query query);
   /// Ends the search with what it has. `why` becomes its status.
   void cancel(const Status& why);
+  /// Ends the search unless it is over, and releases its lease. `done` does not run afterwards.
+  void abandon();
 
   // The result. Keys are numbered part after part, and nodes as in nodes().
 
@@ -59,18 +69,17 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   size_t first_key(size_t part) const { return first_keys_[part]; }
   const NodeList& nodes() const { return nodes_; }
   const PromptSearch& lead() const { return *lead_; }
-  /// What the node from which the client should read says about each key.
-  const std::vector<KeyInfo>& infos() const { return infos_; }
-  /// That node for each key, or kNoNode.
-  const std::vector<uint32_t>& holders() const { return holders_; }
+  const std::vector<KeyInfo>& infos() const { return result_.infos; }
+  const std::vector<uint32_t>& holders() const { return result_.holders; }
   /// Whether the node said that it has the key in a tier of its own.
   bool holds(uint32_t node, size_t key) const;
   /// PromptFacts::claim_stamp of the node, for the first part.
   std::optional<uint64_t> claim_stamp(uint32_t node) const;
-  /// As ChunkAnswer::infos_of(), from the node's answer to Query::chunks.
-  std::optional<std::vector<KeyInfo>> chunks_of(uint32_t node, size_t run) const;
-  /// The nodes that may have the chunks behind so many runs, at least one: those that hold the last
-  /// of them in some shard, and the home of the earlier turn.
+  /// From the answers to Query::chunks for this run, in the order of ChunkAnswer::infos_of().
+  /// Nullopt: a node that may have such chunks has given no answer.
+  std::optional<Found> chunks_of(size_t run) const;
+  /// The nodes that may have the chunks behind so many runs: those that hold the last of them in
+  /// some shard, and the home of the earlier turn.
   std::vector<uint32_t> nodes_behind(size_t runs) const;
   /// One lease for the keys on their holders. The caller must release it.
   LeaseId lease() const { return lease_; }
@@ -95,12 +104,16 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     size_t lead_answered = 0;
     Nanos since{0};
     Nanos patience{0};
-    bool unlikely = false;  // nothing says that it has keys
-    bool overdue = false;   // it holds up no round any more, only the end of the search
-    bool hidden = false;    // its keys count as missing
+    bool unlikely = false;     // nothing says that it has keys
+    bool asked_again = false;  // for what its first answer has shown; the next round need not wait
+    bool overdue = false;      // it holds up no round any more, only the end of the search
+    bool hidden = false;       // its keys count as missing
+    bool needless = false;  // the search does not wait for it, because the home's answer suffices
     Status failure;
     bool awaits_chunks() const { return chunks != nullptr && chunks->is_awaited(); }
-    bool waits() const { return failure.ok() && (answered < wanted || awaits_chunks()); }
+    bool waits() const {
+      return failure.ok() && !needless && (answered < wanted || awaits_chunks());
+    }
   };
   void add_pieces(uint32_t part);
   std::vector<ChunkKey> keys_of(const Piece& piece) const;
@@ -110,7 +123,11 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   PromptSearch::Options expectations();
   void ask(uint32_t node, size_t pieces);
   void send_more(uint32_t node);
-  void take(uint32_t node, const Piece& piece, Completion reply, const proto::PromptFacts& facts);
+  std::optional<size_t> first_tail() const;
+  uint32_t tail_keys(const Piece& piece) const;
+  void take(uint32_t node, const Piece& piece, Completion reply, const proto::LookupReply& whole);
+  void add_tail(uint32_t node, size_t runs, std::span<const KeyInfo> chunks,
+                const proto::PromptFacts& facts);
   void ask_holder(uint32_t node);
   void ask_for_chunks(uint32_t node, RunRange runs);
   void take_chunks(uint32_t node, LeaseId lease);
@@ -119,13 +136,20 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   bool hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const;
   void add_facts(const Piece& piece, const proto::PromptFacts& facts, Asked* asked) const;
   void advance();
+  void ask_round(std::span<const uint32_t> round);
+  bool is_likely(uint32_t node) const;
+  bool has_prefix_from_other_host() const;
   void ask_first_time(uint32_t node);
+  size_t stored_tail_tokens() const;
+  bool lacks_other_parts(bool is_next_turn) const;
   bool ask_for_other_parts();
+  std::optional<std::vector<KeyInfo>> chunks_of(uint32_t node, size_t run) const;
   bool holds_end(uint32_t node, size_t runs) const;
   bool expected(uint32_t node) const;
   Nanos time_to_compute_missing() const;
   void check_silent_nodes();
   void finish();
+  std::vector<uint32_t> nodes_in_reading_order() const;
   void choose_holders();
   void explain_missing_keys();
 
@@ -146,12 +170,13 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   bool has_shared_copies_ = false;  // the first answer for some key of a prompt was such a copy
   Timer silence_{[this] { check_silent_nodes(); }};
   bool confirming_ = false;  // silence_ is armed for a second look
+  bool has_told_unknown_prompt_ = false;
   bool over_ = false;
   std::function<void(ClusterSearch*)> done_;
 
   Status status_;
-  std::vector<KeyInfo> infos_;
-  std::vector<uint32_t> holders_;
+  Found result_;
+  std::vector<LeaseId> chunk_leases_;  // of the answers to Query::chunks
   LeaseId lease_ = kNoLease;
 };
 }  // namespace terrace

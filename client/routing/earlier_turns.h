@@ -24,23 +24,26 @@ class EarlierTurns {
     NodeId home{};
     uint16_t session_epoch = 0;  // NodeSession::epoch() of the home
     /// The first chunks that the home must have if the conversation is still there: those that it
-    /// had then, or else all. The engine may have dropped the request before it saved.
+    /// had then, or else all. The engine may have dropped the request before it saved. They are
+    /// whole runs if the conversation has a run of its own.
     size_t stored_chunks = 0;
     bool has_single_run = false;  // as in PromptRuns
     size_t chunks = 0;            // of the prompt; add() sets it
   };
 
-  /// Replaces an earlier prompt that ends in the same run. Ignores a prompt without a whole run.
   void add(const Prompt& prompt, const Turn& turn);
   /// The longest of the prompts with which this one begins.
   std::optional<Turn> find(const Prompt& prompt) const;
+  /// `turn`: as find() has returned it for this prompt.
+  void forget(const Prompt& prompt, const Turn& turn);
 
  private:
-  struct Entry {
-    Turn turn;
-    uint64_t last_chunk = 0;  // the hash of its key
+  /// The chunks of the prompts that end in one run.
+  struct Lengths {
+    size_t shortest = SIZE_MAX, longest = 0;
   };
   static constexpr size_t kTurnsKept = size_t{1} << 13;
-  RecentMap<Entry> by_last_run_{kTurnsKept};
+  RecentMap<Turn> by_last_chunk_{kTurnsKept};
+  RecentMap<Lengths> by_last_run_{kTurnsKept};  // so that find() need not derive every key
 };
 }  // namespace terrace

@@ -99,9 +99,43 @@ std::optional<size_t> PromptRuns::only_run_asked() const {
                                                                   : std::nullopt;
 }
 
-void PromptRuns::add_chunks(size_t part, size_t first, size_t count, SearchPart* to) {
+SearchPart PromptRuns::repeated(size_t part) {
+  SearchPart again = parts_[part].without_keys();
+  again.repeated = true;
+  add_keys(part, 0, parts_[part].keys.size(), &again);
+  return again;
+}
+
+std::vector<SearchPart> PromptRuns::ask_again() {
+  std::vector<SearchPart> parts;
+  if (searches_ != 2 || asked_.empty() || depth() > 0) return parts;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    if (run_chunks(p) > 0 || parts_[p].keys.empty()) continue;
+    parts.push_back(repeated(p));
+    asked_.push_back({first_keys_[p], parts_[p].keys.size()});
+  }
+  return parts;
+}
+
+std::vector<SearchPart> PromptRuns::parts_without_a_stored_run() {
+  std::vector<SearchPart> parts;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    if (run_chunks(p) == 0) continue;
+    add_keys(p, 0, run_chunks(p), &parts.emplace_back(parts_[p].without_keys()));
+  }
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    if (run_chunks(p) == 0 && !parts_[p].keys.empty()) parts.push_back(repeated(p));
+  }
+  return parts;
+}
+
+void PromptRuns::add_keys(size_t part, size_t first, size_t count, SearchPart* to) {
   for (size_t i = first; i < first + count; ++i) to->keys.push_back(*key_at(part, i));
   to->next = key_at(part, first + count);
+}
+
+void PromptRuns::add_chunks(size_t part, size_t first, size_t count, SearchPart* to) {
+  add_keys(part, first, count, to);
   asked_.push_back({first_keys_[part] + first, count});
 }
 
@@ -117,6 +151,7 @@ void PromptRuns::take(std::span<const KeyInfo> found) {
     for (size_t i = 0; i < asked.keys; ++i) {
       KeyInfo info = *next++;
       if (asked.each > 1 && !stored_[i] && info.code == StatusCode::kOk) continue;
+      if (infos_[asked.first + i * asked.each].code == StatusCode::kOk) continue;  // asked again
       info.bytes /= asked.each;
       std::fill_n(&infos_[asked.first + i * asked.each], asked.each, info);
     }
@@ -132,7 +167,6 @@ bool PromptRuns::complete(size_t run) const {
   return true;
 }
 
-/// The runs up to the last stored one.
 size_t PromptRuns::depth() const {
   return static_cast<size_t>(stored_.rend() - std::find(stored_.rbegin(), stored_.rend(), true));
 }
@@ -143,12 +177,12 @@ bool PromptRuns::has_chunk_behind(size_t runs) const {
          infos_[chunk].code == StatusCode::kOk;
 }
 
-std::optional<SearchPart> PromptRuns::stored_tail() const {
-  if (!has_chunk_behind(stored_.size())) return std::nullopt;
-  SearchPart tail = parts_[0].without_keys();
-  const auto keys = std::span(parts_[0].keys).subspan(stored_.size() * run_chunks(0));
-  tail.keys.assign(keys.begin(), keys.end());
-  return tail;
+std::vector<ChunkKey> PromptRuns::keys_of_run(size_t run) {
+  const size_t first = run * run_chunks(0);
+  const size_t end = run < stored_.size() ? first + run_chunks(0) : parts_[0].keys.size();
+  std::vector<ChunkKey> keys;
+  for (size_t i = first; i < end; ++i) keys.push_back(*key_at(0, i));
+  return keys;
 }
 
 bool PromptRuns::has_single_run() const {

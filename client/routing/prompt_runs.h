@@ -25,6 +25,12 @@ class PromptRuns {
 
   /// The parts of the next search. Empty: the lookup is over.
   std::vector<SearchPart> next_search();
+  /// Further parts for the second search, if no run is stored: those that have no runs. The first
+  /// search has asked only holders of runs for them.
+  std::vector<SearchPart> ask_again();
+  /// The parts of next_search() and ask_again() for the second search, if no run is stored and none
+  /// is claimed. Asks for nothing.
+  std::vector<SearchPart> parts_without_a_stored_run();
   /// If that search is the second one, and has the chunks of one run only: that run.
   std::optional<size_t> only_run_asked() const;
   /// Its result, for each key.
@@ -39,10 +45,12 @@ class PromptRuns {
   const std::vector<bool>& stored() const { return stored_; }
   /// Whether single chunks stand in for a whole run. Engines do not store these again.
   bool has_single_run() const;
-  /// Whether the first part has single chunks behind its last stored run.
-  bool ends_in_chunks() const { return has_chunk_behind(depth()); }
-  /// The chunks behind the runs of the first part, if the first of them is stored.
-  std::optional<SearchPart> stored_tail() const;
+  /// The runs up to the last stored one.
+  size_t depth() const;
+  /// Whether the first part has the single chunk that follows so many runs.
+  bool has_chunk_behind(size_t runs) const;
+  /// The first part's chunks of a run. Behind the last run, they are the rest of the prompt.
+  std::vector<ChunkKey> keys_of_run(size_t run);
 
  private:
   /// Keys of the current search: `keys` objects with `each` chunks, from infos_[first] on.
@@ -53,8 +61,8 @@ class PromptRuns {
   std::vector<SearchPart> ask_for_runs();
   std::vector<SearchPart> ask_for_chunks(size_t first_run, size_t end_run);
   void add_chunks(size_t part, size_t first, size_t count, SearchPart* to);
-  size_t depth() const;
-  bool has_chunk_behind(size_t runs) const;
+  void add_keys(size_t part, size_t first, size_t count, SearchPart* to);
+  SearchPart repeated(size_t part);
   bool complete(size_t run) const;
 
   std::vector<SearchPart> parts_;

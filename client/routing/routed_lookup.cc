@@ -2,17 +2,13 @@
 
 #include <algorithm>
 #include <bit>
-#include <iterator>
-#include <map>
 #include <utility>
 
 #include "base/limits.h"
 #include "base/prefix_rule.h"
-#include "client/routing/checkpoint_parts.h"
 #include "client/routing/chunk_infos.h"
-#include "client/routing/cluster_search.h"
+#include "client/routing/lookup_searches.h"
 #include "client/routing/prefix_copies.h"
-#include "client/routing/prompt_runs.h"
 #include "cluster/placement.h"
 #include "proto/data.pb.h"
 
@@ -36,26 +32,6 @@ void apply_prefix_rule(const ClusterSearch& search, Completion* out) {
   out->keys.resize(chunks);
 }
 
-using Searches = std::vector<std::shared_ptr<ClusterSearch>>;
-
-/// Names the nodes that hold most keys.
-void name_holders(const Searches& searches, PromptPlace* place) {
-  std::map<NodeId, size_t> counts;
-  for (const auto& search : searches) {
-    for (const uint32_t node : search->holders()) {
-      if (node != ClusterSearch::kNoNode) ++counts[search->nodes().candidates[node].id];
-    }
-  }
-  for (NodeId& id : place->holders) {
-    const auto most =
-        std::max_element(counts.begin(), counts.end(),
-                         [](const auto& a, const auto& b) { return a.second < b.second; });
-    if (most == counts.end()) return;
-    id = most->first;
-    counts.erase(most);
-  }
-}
-
 /// Cuts the ends of the parts if the prompt's `names` do not fit into one message.
 void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t names,
                proto::PromptUsed* message, std::vector<NamespaceId>* namespaces) {
@@ -75,51 +51,19 @@ void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t
   }
 }
 
-/// Those with checkpoints come last.
-std::span<const SearchPart> without_checkpoints(std::span<const SearchPart> parts) {
-  return {parts.begin(), std::ranges::find_if(parts, &SearchPart::has_checkpoints)};
-}
-
-size_t count_keys(std::span<const SearchPart> parts) {
-  size_t keys = 0;
-  for (const SearchPart& part : parts) keys += part.keys.size();
-  return keys;
-}
-
 class RoutedLookup final : public RoutedOp {
  public:
   RoutedLookup(std::vector<SearchPart> parts, std::vector<SearchPart> checkpoints,
                PromptOptions options, bool match)
-      : runs_(std::move(parts)),
-        checkpoints_(std::move(checkpoints), runs_.grid()),
-        options_(std::move(options)),
-        match_(match) {}
-  void cancel(const Status& why) override {
-    status_.update(why);
-    (tail_search_ != nullptr ? tail_search_ : searches_.back())->cancel(why);
-  }
+      : options_(std::move(options)),
+        match_(match),
+        searches_(std::move(parts), std::move(checkpoints), options_) {}
+  void cancel(const Status& why) override { searches_.cancel(why); }
 
  private:
-  void on_start() override { search_for(next_search()); }
-
-  /// Where the first part's stored prefix ends, as far as the searches have shown. 0 for a prompt
-  /// without checkpoints.
-  size_t hit_tokens() const {
-    return checkpoints_.parts().empty() ? 0 : runs_.prefix_tokens(checkpoints_.first_token());
-  }
-
-  /// The run whose checkpoints the next search needs. The first search has those at the end.
-  size_t run_of_checkpoints() const {
-    const RunGrid grid = runs_.grid();
-    if (searches_.empty() || checkpoints_.parts().empty()) return grid.runs;
-    return std::min(hit_tokens() / grid.run_tokens, grid.runs);
-  }
-
-  /// Without the cold parts. Empty: the lookup is over.
-  std::vector<SearchPart> next_search() {
-    std::vector<SearchPart> parts = runs_.next_search();
-    std::ranges::move(checkpoints_.ask_for(run_of_checkpoints()), std::back_inserter(parts));
-    return parts;
+  void on_start() override {
+    if (remembers_turns()) earlier_ = context().turns->find(prompt());
+    searches_.start(context(), head(), earlier_, [this] { conclude(); });
   }
 
   bool remembers_turns() const {
@@ -128,155 +72,46 @@ class RoutedLookup final : public RoutedOp {
   }
 
   EarlierTurns::Prompt prompt() {
-    return {runs_.parts()[0].keys.size(), lead_chunks(),
-            [this](size_t chunk) { return *runs_.key_at(0, chunk); }};
+    const SearchPart& lead = runs_.parts()[0];
+    return {lead.keys.size(), lead.runs.info == nullptr ? 1 : lead.runs.info->run_chunks,
+            [this](size_t chunk) { return searches_.key_at(chunk); }};
   }
 
-  void add_earlier_turn(ClusterSearch::Query* query) {
-    if (!remembers_turns()) return;
-    const std::optional<EarlierTurns::Turn> turn = context().turns->find(prompt());
-    if (!turn) return;
-    const auto keys = static_cast<uint32_t>(turn->stored_chunks / lead_chunks());
-    if (keys == 0) return;
-    query->earlier = EarlierTurn{turn->home, keys};
-    query->earlier_session_epoch = turn->session_epoch;
-    query->earlier_prompt_runs = turn->chunks / lead_chunks();
-    if (turn->has_single_run) query->dispensable = std::max(query->dispensable, keys);
+  /// The chunks of the prompt's first part before the first missing one.
+  size_t prefix_chunks() const {
+    const auto chunks = std::span(runs_.infos()).first(runs_.parts()[0].keys.size());
+    const auto is_missing = [](const KeyInfo& info) { return info.code != StatusCode::kOk; };
+    return static_cast<size_t>(std::ranges::find_if(chunks, is_missing) - chunks.begin());
   }
 
-  /// As EarlierTurns::Turn::stored_chunks.
-  size_t lasting_chunks(uint32_t home) const {
-    const ClusterSearch& search = *searches_.front();
-    const size_t depth = search.lead().depth();
-    const bool has_conversation =
-        search.lead().found_conversation() && search.holds(home, depth - 1);
-    return has_conversation ? depth * lead_chunks() : runs_.parts()[0].keys.size();
-  }
-
-  /// The first search has found the runs of one conversation. Their holders have its chunks too.
-  bool found_conversation() const { return searches_.front()->lead().found_conversation(); }
-
-  std::vector<NodeId> holders_of_checkpoints() const {
-    const ClusterSearch& search = *searches_.front();
-    const size_t runs = std::min<size_t>(run_of_checkpoints(), search.lead().depth());
-    std::vector<NodeId> holders;
-    if (runs == 0) return holders;
-    for (const uint32_t node : search.nodes_behind(runs)) {
-      holders.push_back(search.nodes().candidates[node].id);
+  /// As EarlierTurns::Turn::stored_chunks. `continues_chunks`: the stored part ends in single
+  /// chunks of this conversation, on its home.
+  size_t lasting_chunks(uint32_t home, bool continues_chunks) const {
+    const PromptSearch& lead = searches_.first().lead();
+    const size_t each = searches_.lead_chunks();
+    if (lead.found_conversation() && searches_.first().holds(home, lead.depth() - 1)) {
+      return lead.depth() * each;
     }
-    return holders;
+    if (continues_chunks && !runs_.has_single_run() && prefix_chunks() > 0) return prefix_chunks();
+    const size_t chunks = runs_.parts()[0].keys.size();
+    return lead.found_all() ? chunks : chunks / each * each;
   }
 
-  /// Later searches begin at the holders that are known, and skip the nodes that have failed.
-  ClusterSearch::Query query_for(std::vector<SearchPart> parts) {
-    // The nodes would take checkpoints for the beginning of a prompt.
-    const bool is_request = !options_.uncounted && !parts[0].has_checkpoints();
-    ClusterSearch::Query query{std::move(parts), 0, is_request, options_.place};
-    // Ranks that look up separately see different fills, and must still choose the same home.
-    query.reads_fill = options_.seed == 0;
-    // The library's own lookups ask for objects that no engine computes instead.
-    if (options_.observer == nullptr && query.parts[0].block_tokens > 0) {
-      query.prefill = context().measurements->prefill().times();
-    }
-    if (searches_.empty()) {
-      query.dispensable = static_cast<uint32_t>(runs_.parts()[0].claimed / lead_chunks());
-      add_earlier_turn(&query);
-      query.chunks = ChunkQuestion::of(runs_.parts(), checkpoints_.parts(), runs_.grid());
-      return query;
-    }
-    name_holders(searches_, &query.place);
-    query.expects_only = found_conversation();
-    if (query.parts.back().has_checkpoints()) query.probable_holders = holders_of_checkpoints();
-    const NodeList& nodes = searches_.back()->nodes();
-    for (size_t node = 0; node < nodes.slots.size(); ++node) {
-      if (!nodes.candidates[node].reachable) query.avoided_slots.push_back(nodes.slots[node]);
-    }
-    return query;
-  }
-
-  void search_for(std::vector<SearchPart> parts) {
-    ClusterSearch::Query query = query_for(with_cold_parts(std::move(parts), options_.form));
-    query.lease_ms = static_cast<uint32_t>(options_.lease.count());
-    searches_.push_back(ClusterSearch::start(context(), head(), std::move(query),
-                                             [this](ClusterSearch* search) { searched(*search); }));
-  }
-
-  void take(const ChunkInfos& chunks) {
-    operations().counters()->cold_missing.add(chunks.cold_missing);
-    runs_.take(chunks.infos);
-    checkpoints_.take(chunks.infos);
-  }
-
-  void searched(const ClusterSearch& search) {
-    take(chunk_infos(search.parts(), search.infos(), options_.form));
-    status_.update(search.status());
-    if (!status_.ok() || operations().loop()->now() >= head().deadline) return conclude();
-    std::vector<SearchPart> next = next_search();
-    if (!next.empty() && !take_answered_chunks(next)) return search_for(std::move(next));
-    std::optional<SearchPart> tail = runs_.stored_tail();
-    if (!tail || search.nodes().slots.size() == 1 || found_conversation()) return conclude();
-    // Only of the first part of a search do the nodes say whether many conversations share it.
-    tail_search_ = ClusterSearch::start(context(), head(), query_for({*std::move(tail)}),
-                                        [this](ClusterSearch*) { conclude(); });
-  }
-
-  /// The run whose chunks the second search asks for. Nullopt: it has those of several runs.
-  std::optional<size_t> only_run_asked() const {
-    if (searches_.size() > 1) return std::nullopt;
-    if (checkpoints_.parts().empty()) return runs_.only_run_asked();
-    const size_t run = run_of_checkpoints();
-    const bool is_only = runs_.stored().empty() || runs_.only_run_asked() == run;
-    return is_only ? std::optional(run) : std::nullopt;
-  }
-
-  /// Takes the result of the second search from the first one, if the holder of the last stored run
-  /// has given it already.
-  bool take_answered_chunks(const std::vector<SearchPart>& asked) {
-    const ClusterSearch& search = *searches_.front();
-    const std::optional<size_t> run = only_run_asked();
-    const bool is_alone = search.nodes().slots.size() == 1;
-    if (!run || (*run == 0 && !is_alone)) return false;
-    const uint32_t holder = is_alone ? 0 : search.holders()[*run - 1];
-    const std::optional<std::vector<KeyInfo>> answer = search.chunks_of(holder, *run);
-    const std::vector<SearchPart> parts = with_cold_parts(asked, options_.form);
-    if (!answer || answer->size() != count_keys(parts)) return false;
-
-    const ChunkInfos chunks = chunk_infos(parts, *answer, options_.form);
-    const auto single = std::span(chunks.infos).first(count_keys(without_checkpoints(asked)));
-    const auto found = std::ranges::count(single, StatusCode::kOk, &KeyInfo::code);
-    // A run that has all its chunks is no end of a turn.
-    if (found > 0 && found == std::ssize(single)) return false;
-    if (!is_alone) {
-      // Single chunks behind a shared prefix choose the home, so the nodes must report their forks.
-      if (found > 0 && search.lead().found_shared_prefix()) return false;
-      if (!others_have_no_more(*run, *answer)) return false;
-    }
-    remember_holder(parts, *answer, search.nodes().slots[holder]);
-    take(chunks);
-    return true;
-  }
-
-  /// The home of a conversation gets a copy of its shared prefix. So nodes that lack the run before
-  /// this one hardly have its chunks.
-  bool others_have_no_more(size_t run, std::span<const KeyInfo> answer) const {
-    const ClusterSearch& search = *searches_.front();
-    const auto is_no_more = [](const KeyInfo& other, const KeyInfo& own) {
-      return other.code != StatusCode::kOk || own.code == StatusCode::kOk;
+  void remember_turn(uint32_t home, const std::optional<LookupSearches::Chunks>& last) {
+    const ClusterSearch& search = searches_.first();
+    // It may be the beginning of many prompts, each of which would ask its home in vain.
+    if (earlier_ && !search.lead().ended_at_home()) context().turns->forget(prompt(), *earlier_);
+    const bool is_shared = (last ? last->search : search.lead()).found_shared_prefix();
+    if (is_shared && prefix_chunks() == runs_.parts()[0].keys.size()) return;
+    const NodeId id = search.nodes().candidates[home].id;
+    const auto has_last_chunk = [&](const NodeAnswer& answer) {
+      return last->nodes.candidates[answer.node].id == id && answer.held[last->search.depth() - 1];
     };
-    return std::ranges::all_of(search.nodes_behind(run), [&](uint32_t node) {
-      const std::optional<std::vector<KeyInfo>> its = search.chunks_of(node, run);
-      return its && std::ranges::equal(*its, answer, is_no_more);
-    });
-  }
-
-  void remember_holder(std::span<const SearchPart> parts, std::span<const KeyInfo> infos,
-                       uint32_t holder_slot) {
-    auto info = infos.begin();
-    for (const SearchPart& part : parts) {
-      std::vector<uint32_t> slots(part.keys.size());
-      for (uint32_t& slot : slots) slot = (info++)->code == StatusCode::kOk ? holder_slot : kNoSlot;
-      context().places->set_holders(part.keys, slots);
-    }
+    const bool continues_chunks =
+        last && !is_shared && std::ranges::any_of(last->search.answers(), has_last_chunk);
+    const NodeSession& session = operations().links().session(search.nodes().slots[home]);
+    context().turns->add(prompt(), {id, session.epoch(), lasting_chunks(home, continues_chunks),
+                                    runs_.has_single_run()});
   }
 
   /// Of the chunks of the prompt's first part.
@@ -287,31 +122,27 @@ class RoutedLookup final : public RoutedOp {
     return static_cast<double>(stored) / static_cast<double>(chunks.size());
   }
 
-  /// The last stored chunk of a prompt chooses its home. Nullopt: the first search has that chunk.
-  std::optional<uint32_t> home_by_chunks(const ChunkKey& seed) const {
-    Searches later(searches_.begin() + 1, searches_.end());
-    if (tail_search_ != nullptr) later.push_back(tail_search_);
-    std::erase_if(later, [](const auto& each) {
-      return !each->status().ok() || each->lead().depth() == 0 ||
-             each->parts()[0].has_checkpoints();
-    });
-    if (later.empty() || !runs_.ends_in_chunks()) return std::nullopt;
-    const ClusterSearch& last = *later.back();
-    const std::vector<Candidate>& nodes = last.nodes().candidates;
-    const size_t keys = last.parts()[0].keys.size();
-    const auto home = choose_home(nodes, last.lead(), keys, seed, stored_share());
-    return home ? index_of(searches_.front()->nodes().candidates, nodes[*home].id) : std::nullopt;
+  /// The last stored chunk of a prompt chooses its home, and its other holders learn of that.
+  std::optional<uint32_t> home_by_chunks(const LookupSearches::Chunks& last, const ChunkKey& seed) {
+    const std::vector<Candidate>& nodes = last.nodes.candidates;
+    const auto home = choose_home(nodes, last.search, last.keys.size(), seed, stored_share());
+    if (!home) return std::nullopt;
+    for (const HintToSend& hint : forwarding_hints(last.keys.size(), last.search, *home)) {
+      operations().send_holder_hint(runs_.parts()[0].ns, last.nodes.slots[hint.owner],
+                                    {&last.keys[hint.position], 1}, nodes[*home].id);
+    }
+    return index_of(searches_.first().nodes().candidates, nodes[*home].id);
   }
 
   void conclude() {
-    const ClusterSearch& search = *searches_.front();
+    const ClusterSearch& search = searches_.first();
     Completion out;
-    out.status = status_;
+    out.status = searches_.status();
     // These infos include the cold parts already.
     ChunkInfos chunks = chunk_infos(runs_.parts(), runs_.infos(), KvForm::hot);
     out.keys = std::move(chunks.infos);
     out.runs = runs_.stored();
-    for (const auto& each : searches_)
+    for (const auto& each : searches_.all())
       out.lease = operations().grants().bundle({out.lease, each->lease()});
     remember_holders_of_runs(search);
     if (match_) apply_prefix_rule(search, &out);
@@ -321,9 +152,9 @@ class RoutedLookup final : public RoutedOp {
     operations().counters()->misses.add(static_cast<uint64_t>(
         std::count_if(out.keys.begin(), out.keys.end(),
                       [](const KeyInfo& info) { return info.code == StatusCode::kNotFound; })));
-    name_holders(searches_, &out.place);
+    searches_.name_holders(&out.place);
     if (match_) chunks.usable = out.longest;
-    chunks.bytes_saved += checkpoints_.bytes_saved(hit_tokens());
+    chunks.bytes_saved += checkpoints_.bytes_saved(searches_.hit_tokens());
     // The library's own lookups ask for sizes. Their keys are no prompt.
     if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out);
     out.keys = merge_shards(runs_.parts(), std::move(out.keys));
@@ -331,15 +162,9 @@ class RoutedLookup final : public RoutedOp {
     finish(std::move(out));
   }
 
-  /// The chunks of the prompt's first part for each key that the first search has of it.
-  uint32_t lead_chunks() const {
-    const auto& runs = runs_.parts()[0].runs.info;
-    return runs == nullptr || runs_.stored().empty() ? 1 : runs->run_chunks;
-  }
-
   /// Client::estimate() asks for the node of each chunk. Named chunks have the key of their run.
   void remember_holders_of_runs(const ClusterSearch& search) {
-    const size_t each = lead_chunks();
+    const size_t each = searches_.lead_chunks();
     if (each == 1 || search.nodes().slots.size() == 1 || runs_.parts()[0].named) return;
     for (size_t run = 0; run < runs_.stored().size(); ++run) {
       if (!runs_.stored()[run]) continue;
@@ -350,7 +175,7 @@ class RoutedLookup final : public RoutedOp {
 
   /// The searches whose objects the prompt goes on using.
   std::span<const std::shared_ptr<ClusterSearch>> lasting() const {
-    return std::span(searches_).first(runs_.has_single_run() ? searches_.size() : 1);
+    return searches_.all().first(runs_.has_single_run() ? searches_.all().size() : 1);
   }
 
   void place(const ClusterSearch& search, const ChunkInfos& chunks, Completion* out) {
@@ -364,9 +189,10 @@ class RoutedLookup final : public RoutedOp {
                     chunks, {});
     }
     const ChunkKey seed = options_.seed != 0 ? key_of_seed(options_.seed)
-                                             : *runs_.key_at(0, runs_.parts()[0].keys.size() - 1);
-    const PromptPlan plan =
-        plan_prompt(nodes.candidates, lead.keys, search.lead(), seed, home_by_chunks(seed));
+                                             : searches_.key_at(runs_.parts()[0].keys.size() - 1);
+    const std::optional<LookupSearches::Chunks> last = searches_.last_chunks();
+    const std::optional<uint32_t> home = last ? home_by_chunks(*last, seed) : std::nullopt;
+    const PromptPlan plan = plan_prompt(nodes.candidates, lead.keys, search.lead(), seed, home);
     if (!plan.home) return;
     const NodeId home_id = nodes.candidates[*plan.home].id;
     out->place.home = home_id;
@@ -380,12 +206,11 @@ class RoutedLookup final : public RoutedOp {
     }
     // Of the ranks that look up separately, only the first one counts the request.
     if (remembers_turns() && (!options_.uncounted || options_.seed != 0)) {
-      const NodeSession& session = operations().links().session(nodes.slots[*plan.home]);
-      context().turns->add(
-          prompt(), {home_id, session.epoch(), lasting_chunks(*plan.home), runs_.has_single_run()});
+      remember_turn(*plan.home, last);
     }
     if (options_.uncounted) return;
-    const auto checkpoints = with_cold_parts(checkpoints_.used(hit_tokens()), options_.form);
+    const auto checkpoints =
+        with_cold_parts(checkpoints_.used(searches_.hit_tokens()), options_.form);
     report(search, *plan.home, chunks, checkpoints);
     if (context().copy) copy_prefix(plan, home_id, checkpoints);
   }
@@ -395,7 +220,7 @@ class RoutedLookup final : public RoutedOp {
     const auto start = [this](std::vector<CopyJob> jobs) {
       for (CopyJob& job : jobs) context().copy(std::move(job));
     };
-    const ClusterSearch& search = *searches_.front();
+    const ClusterSearch& search = searches_.first();
     for (const PrefixCopy& copy : plan.copies) {
       start(prefix_copies(search, copy));
       start(checkpoint_copies(search, copy, checkpoints, *context().places));
@@ -420,15 +245,15 @@ class RoutedLookup final : public RoutedOp {
       return operations().send_hint(lead.ns, slot, MessageKind::lookup_request, &counted);
     }
     size_t names = count_keys(checkpoints);
-    for (const auto& each : lasting()) names += count_keys(without_checkpoints(each->parts()));
+    for (const auto& each : lasting()) names += count_keys(chunk_parts(each->parts()));
     proto::PromptUsed message;
     std::vector<NamespaceId> namespaces;
     for (const auto& each : lasting()) {
-      add_names(each->parts()[0], without_checkpoints(each->parts()), names, &message, &namespaces);
+      add_names(each->parts()[0], chunk_parts(each->parts()), names, &message, &namespaces);
     }
     add_names(lead, checkpoints, names, &message, &namespaces);
     const size_t blocks = message.parts(0).names().size() / kNameBytes;
-    const uint32_t run_chunks = lead_chunks();
+    const uint32_t run_chunks = searches_.lead_chunks();
     message.set_usable(chunks.usable / run_chunks);
     if (run_chunks > 1) {
       message.set_run_blocks(run_chunks);
@@ -459,13 +284,12 @@ class RoutedLookup final : public RoutedOp {
     operations().send_prompt_used(slot, std::move(namespaces), std::move(message));
   }
 
-  PromptRuns runs_;
-  CheckpointParts checkpoints_;
   const PromptOptions options_;
   const bool match_;
-  Searches searches_;
-  std::shared_ptr<ClusterSearch> tail_search_;
-  Status status_;
+  LookupSearches searches_;
+  const PromptRuns& runs_ = searches_.runs();
+  const CheckpointParts& checkpoints_ = searches_.checkpoints();
+  std::optional<EarlierTurns::Turn> earlier_;
 };
 }  // namespace
 

@@ -22,6 +22,19 @@ size_t SearchPart::keys_for(const SearchPart& lead, size_t blocks) const {
   return std::min(count - std::min<size_t>(count, first), keys.size());
 }
 
+size_t count_keys(std::span<const SearchPart> parts) {
+  size_t keys = 0;
+  for (const SearchPart& part : parts) keys += part.keys.size();
+  return keys;
+}
+
+std::span<const SearchPart> chunk_parts(std::span<const SearchPart> parts) {
+  const auto is_other = [](const SearchPart& part) {
+    return part.has_checkpoints() || part.repeated;
+  };
+  return {parts.begin(), std::ranges::find_if(parts, is_other)};
+}
+
 BlockRange RunGrid::blocks_for(const SearchPart& part, size_t run) const {
   const size_t begin = run * run_tokens;
   const size_t end = begin + run_tokens;

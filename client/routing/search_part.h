@@ -2,6 +2,7 @@
 #pragma once
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -29,6 +30,7 @@ struct SearchPart {
   uint64_t whole_bytes = 0;   // in a coded namespace: a smaller object is a hot part
   bool cold = false;          // the cold parts of the part before it, on the same nodes
   bool tail = false;          // its keys come behind the last run of the prompt
+  bool repeated = false;      // an earlier search of the lookup had its keys too
   /// Where its chunks may be stored as runs. Only prompt_runs.h reads it.
   OpenedNamespaces::Listed runs{};
   /// The prompt's chunk behind `keys`. By it the nodes tell a shared prefix from a conversation.
@@ -48,6 +50,10 @@ struct SearchPart {
   /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
   size_t keys_for(const SearchPart& lead, size_t blocks) const;
 };
+
+size_t count_keys(std::span<const SearchPart> parts);
+/// The first parts of a search: all but those with checkpoints, and the repeated ones.
+std::span<const SearchPart> chunk_parts(std::span<const SearchPart> parts);
 
 /// Indices of a part's names.
 struct BlockRange {

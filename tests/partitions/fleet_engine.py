@@ -23,6 +23,7 @@ from terrace.engines.core.search.rules import GroupRule, ResumeRule
 from terrace.engines.core.search.stored import Stored
 
 BLOCK_TOKENS = 64
+COPY_SECONDS_MAX = 0.3  # for the few blocks of one shard
 PROMPT_BLOCKS_MAX = 1024
 RING_BYTES = 16 << 20
 SYSTEM_PROMPT_BLOCKS = 22
@@ -93,6 +94,11 @@ class Calls:
     def members(self) -> int:
         return sum(node.state == "up" for node in self._client.nodes())
 
+    def is_copying(self) -> bool:
+        before = self._client.statistics()["bytes_copied"]
+        time.sleep(COPY_SECONDS_MAX)
+        return self._client.statistics()["bytes_copied"] > before
+
     def compare_identities(self, dtype: str) -> None:
         """Starts the thread that every adapter runs. Its warnings go to the host's log."""
         identity = Identity.of("vllm", "any", {"weights": "w", "dtype": dtype})
@@ -108,6 +114,16 @@ class Calls:
         begin = time.monotonic()
         found = self._look_up(names)
         return found.hit_tokens // BLOCK_TOKENS, time.monotonic() - begin
+
+    def erase(self, conversation: int, blocks: Sequence[int]) -> None:
+        """Erases the objects of the first KV cache group that end in these blocks."""
+        group = self._groups[0]
+        names = names_of(conversation, max(blocks) + 1)
+        raw_keys = [names[block] + shard for block in blocks for shard in group.shards]
+        keys = group.namespace.raw_keys(raw_keys)
+        group.namespace.erase(keys).wait()
+        if self._run_blocks > 1:
+            group.namespace.runs.erase(keys).wait()
 
     def report_compute(self, tokens: int, seconds: float) -> None:
         self._client.report_compute(tokens, seconds)

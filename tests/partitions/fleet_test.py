@@ -22,6 +22,7 @@ NAMED_WITHIN_S = 60
 WELL_WITHIN_S = 90
 LOOKUPS = 'terrace_server_operations_total{op="lookup"}'
 ROUND_TRIP_S = 0.2  # far longer than any work of a lookup
+ASK_ALL_NODES_MAX = 16
 MODELS = "dense", "window", "long-window", "state"
 KINDS_OF_ENGINES = *({"model": model} for model in MODELS), {"is_rank": True}
 NUMBERS = itertools.count()
@@ -131,6 +132,9 @@ class RoundTrips(FleetCase):
             with self.subTest(**kind):
                 self.check_conversations(here, there)
                 self.check_system_prompt(here)
+                self.check_conversations_shorter_than_a_run(here, there)
+                self.check_short_turns_behind_a_system_prompt(here, there)
+                self.check_evicted_conversation(here, there)
             for engine in here, there:
                 engine.process.kill()
 
@@ -140,6 +144,38 @@ class RoundTrips(FleetCase):
         self.assertGreaterEqual(shared, 20)
         self.assertLessEqual(self.round_trips(here, new, 66, shared), 2)
         self.assertEqual(self.round_trips(here, earlier[-1], 80, 66), 0)
+
+    def check_conversations_shorter_than_a_run(self, here, there):
+        own, other = conversations(2)
+        here.call("requests", [own], 3)
+        there.call("requests", [other], 3)
+        self.assertEqual(self.round_trips(here, own, 6, 3), 0)
+        self.assertLessEqual(self.round_trips(here, other, 6, 3), 2)
+        for blocks in 7, 40:
+            self.assertEqual(self.round_trips(here, other, blocks, 3), 1)
+
+    def check_short_turns_behind_a_system_prompt(self, here, there):
+        """They end within the run in which the system prompt of 22 blocks ends."""
+        *earlier, own, new, other, repeated = (-1 - each for each in conversations(10))
+        there.call("requests", [*earlier, other, repeated], 23)
+        (*_, shared) = here.call("requests", [*earlier[:3], own], 23)
+        until(lambda: not here.call("is_copying"), "the local node has the system prompt's end")
+        self.assertLessEqual(self.round_trips(here, new, 30, shared), 2)
+        has_hints = len(self.nodes) > ASK_ALL_NODES_MAX
+        self.assertLessEqual(self.round_trips(here, own, 30, 23), 1 if has_hints else 0)
+        if has_hints:  # none leads to the few blocks on the other host
+            return
+        for chat, blocks in (other, 30), (repeated, 23):
+            self.assertLessEqual(self.round_trips(here, chat, blocks, 23), 2)
+            self.assertEqual(self.round_trips(here, chat, blocks, 23), 1)
+
+    def check_evicted_conversation(self, here, there):
+        chat, new = (-1 - each for each in conversations(2))
+        there.call("requests", [chat], 60)
+        self.assertEqual(here.call("requests", [chat], 66), [60])
+        there.call("erase", chat, list(range(22, 66)))
+        (shared,) = here.call("requests", [new], 80, store=False)
+        self.assertLessEqual(self.round_trips(here, chat, 80, shared), 2)
 
     def check_conversations(self, here, there):
         for blocks in 66, 642:
@@ -153,6 +189,17 @@ class RoundTrips(FleetCase):
                 self.assertLessEqual(self.round_trips(here, other, blocks, stored), 2)
                 there.call("requests", [other], blocks + 8)
                 self.assertEqual(self.round_trips(here, other, blocks + 40, blocks + 8), 1)
+
+    def test_keepers_of_hints_that_have_the_system_prompt_add_no_round_trip(self):
+        self.start_fleet(20, "--policy", "lru", wired=["node-0"])
+        self.wire = self.lab.network.wires["node-0"]
+        engines = [self.connected_engine(host, model="window") for host in self.nodes]
+        for engine in engines + engines:
+            engine.call("requests", [-1 - each for each in conversations(2)], 66)
+        for there in engines[1:5]:
+            (chat,) = (-1 - each for each in conversations(1))
+            there.call("requests", [chat], 66)
+            self.assertLessEqual(self.round_trips(engines[0], chat, 80, 66), 2)
 
     def test_with_4_nodes(self):
         self.count_round_trips(4)

@@ -1,15 +1,18 @@
 """Lookups of named blocks with runs, windows and states. The oracle is the set of stored blocks."""
 
+import contextlib
 import ctypes
 import dataclasses
 import operator
 import random
+import time
 
 import pytest
 import terrace
 from cluster_rig import Cluster
 from coded_pool import TOKENS, CodedPool, computed
 from support.metrics import scrape
+from support.waiting import until
 from terrace import Status
 from terrace.named import place_on
 
@@ -18,6 +21,7 @@ BLOCKS_MAX = 256
 DEADLINE_SECONDS = 30
 KEYS_LOOKED_UP = "terrace_server_lookup_keys_total"
 POOL_BLOCKS = 4096
+RING_BYTES = 1 << 20
 MEMORY = (ctypes.c_char * (POOL_BLOCKS * BLOCK_BYTES))()
 
 
@@ -197,10 +201,13 @@ def test_a_next_turn_sends_its_home_the_names_of_a_long_answer(cluster, client):
     stored = terrace.Names.of(objects)
     batch = terrace.NamedBlocks(lead.shards, stored, sizes, range(3100), place=place)
     client.save_named([batch], deadline=DEADLINE_SECONDS).wait().check()
-    before = keys_looked_up(cluster)
+    before = keys_by_node(cluster)
     assert turn(POOL_BLOCKS)[0] == [set(range(3100))]
+    *others, home = sorted(map(operator.sub, keys_by_node(cluster), before))
     # A second question would add the pages of another run.
-    assert keys_looked_up(cluster) - before == POOL_BLOCKS // 256 + 256
+    assert home == POOL_BLOCKS // 256 + 256
+    # The prompt has grown so much that the client asks them for its runs too, without waiting.
+    assert set(others) <= {0, POOL_BLOCKS // 256}
 
 
 def test_a_next_turn_finds_the_hot_and_cold_parts_of_a_long_window(client):
@@ -284,6 +291,129 @@ def test_ranks_that_ask_for_the_first_shard_choose_one_home_behind_a_shared_pref
         (home,) = {each.wait().check().place[:8] for each in lookups}
         homes.append(home)
     assert len(set(homes)) >= min(2, len(cluster.nodes))
+
+
+def small_client(cluster):
+    rings = {"load_ring_bytes": RING_BYTES, "save_ring_bytes": RING_BYTES}
+    return cluster.client(device="cpu", **rings)
+
+
+class Chats:
+    """An engine whose conversations begin with a system prompt of so many blocks."""
+
+    def __init__(self, client, name, system_blocks, run=16):
+        self.client, self.system_blocks = client, system_blocks
+        self.lead = Group(client, name, run=run)
+
+    def blocks(self, chat, own_blocks):
+        first = BLOCKS_MAX * (1 + chat)
+        return [*range(self.system_blocks), *range(first, first + own_blocks)]
+
+    def hit(self, blocks):
+        (found,), place = look_up(
+            self.client, [terrace.NamedPart(self.lead.shards, names_of(blocks))]
+        )
+        return min(set(range(len(blocks) + 1)) - found), place
+
+    def serve(self, chat, own_blocks):
+        """Returns the hit's blocks behind the system prompt."""
+        blocks = self.blocks(chat, own_blocks)
+        hit, place = self.hit(blocks)
+        run_begin = hit - hit % self.lead.run
+        completes_run = run_begin + self.lead.run <= len(blocks)
+        if hit < len(blocks):
+            self.lead.store(blocks[run_begin if completes_run else hit :], place)
+        self.home = home_of(place)
+        return hit - self.system_blocks
+
+    def share_system_prompt(self):
+        for chat, own_blocks in enumerate([1, 2, 3, 4, 20, 20, 20], 8):
+            self.serve(chat, own_blocks)
+
+    def has_stopped_copying(self):
+        before = self.client.statistics()["bytes_copied"]
+        time.sleep(0.2)
+        return self.client.statistics()["bytes_copied"] == before
+
+
+each_system_prompt = pytest.mark.parametrize("system_blocks", [0, 3, 48, 53])
+each_addition = pytest.mark.parametrize("added_blocks", [2, 11], ids=["in the run", "beyond it"])
+
+
+def home_of(place):
+    return int.from_bytes(place[:8], "little")
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+@each_system_prompt
+@each_addition
+@pytest.mark.parametrize("own_blocks", [6, 40])
+def test_a_next_turn_waits_for_no_other_node_than_its_home(
+    cluster, system_blocks, added_blocks, own_blocks
+):
+    client = small_client(cluster)
+    chats = Chats(client, f"only-home-{system_blocks}-{added_blocks}-{own_blocks}", system_blocks)
+    chats.share_system_prompt()
+    homes = {}
+    for chat in range(8):
+        chats.serve(chat, own_blocks)
+        homes[chat] = chats.home
+    until(chats.has_stopped_copying, "the homes have the system prompt")
+    names = {node.id: node.node_id for node in client.nodes()}
+    for chat, home in homes.items():
+        others = [node for i, node in enumerate(cluster.nodes) if f"n{i}" != names[home]]
+        with contextlib.ExitStack() as stack:
+            for node in others:
+                node.freeze()
+                stack.callback(node.thaw)
+            hit, place = chats.hit(chats.blocks(chat, own_blocks + added_blocks))
+        assert (hit, home_of(place)) == (system_blocks + own_blocks, home)
+        assert client.statistics()["nodes_late"] == 0
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+@each_system_prompt
+@each_addition
+def test_a_next_turn_finds_the_shard_that_the_home_of_its_single_blocks_lacks(
+    cluster, client, system_blocks, added_blocks
+):
+    name = f"lacking-shard-{system_blocks}-{added_blocks}"
+    chats = Chats(client, name, system_blocks)
+    chats.share_system_prompt()
+    blocks = chats.blocks(0, 6)
+    _, place = chats.hit(blocks)
+    other = next(n.id for n in client.nodes() if n.id != home_of(place))
+    writer = Group(small_client(cluster), name, run=16)
+    for shard, its_place in zip(writer.shards.shards, [place, place_on(other)], strict=True):
+        writer.shards = terrace.Shards([shard])
+        writer.store(blocks, its_place)
+    assert chats.hit(chats.blocks(0, 6 + added_blocks))[0] == len(blocks)
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+@pytest.mark.parametrize("seed", range(12))
+def test_short_turns_on_changing_engines_find_all_that_their_conversation_has_stored(cluster, seed):
+    chance = random.Random(seed)
+    system_blocks = chance.choice([0, 3, 16, 53])
+    engines = [Chats(small_client(cluster), f"changing-{seed}", system_blocks) for _ in range(3)]
+    stored = [0] * 14
+    for _ in range(120):
+        chat = chance.randrange(len(stored))
+        blocks = min(stored[chat] + chance.choice([1, 1, 2, 5, 20]), BLOCKS_MAX // 2)
+        hit = chance.choice(engines).serve(chat, blocks)
+        assert max(hit, 0) == stored[chat], chat
+        stored[chat] = blocks
+
+
+def test_the_window_of_a_turn_that_is_shorter_than_a_run_is_found_on_any_node(cluster):
+    for node in cluster.client().nodes():
+        writer, reader = (small_client(cluster) for _ in range(2))
+        names = f"short-lead-{node.id}", f"short-window-{node.id}"
+        Group(writer, names[0], run=16).store(range(10), place_on(node.id))
+        Group(writer, names[1]).store(range(7, 10), place_on(node.id))
+        lead, window = Group(reader, names[0], run=16), Group(reader, names[1])
+        found, _ = look_up(reader, [lead.part(40), window.part(40, trailing=3)])
+        assert found == [set(range(10)), {7, 8, 9}]
 
 
 def test_a_hit_within_the_first_run_has_a_lease(client):

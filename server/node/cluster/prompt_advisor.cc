@@ -20,6 +20,13 @@ std::vector<uint64_t> names_of(NamespaceId ns, std::span<const ChunkKey> keys) {
   for (const ChunkKey& key : keys) names.push_back(block_name(ns, key));
   return names;
 }
+
+/// The number of keys up to the last one that the node holds.
+size_t depth_of(std::span<const uint64_t> held) {
+  size_t depth = held.size();
+  while (depth > 0 && held[depth - 1] == 0) --depth;
+  return depth;
+}
 }  // namespace
 
 PromptAdvisor::PromptAdvisor(ChunkStore* store, const Loop* loop, std::string data_directory)
@@ -48,22 +55,35 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
                              proto::PromptFacts* facts) {
   TERRACE_ASSIGN_OR_RETURN(const auto next, view_keys(request.next(), 1));
   const std::vector<uint64_t> names = names_of(ns, keys);
-  size_t depth = held.size();
-  while (depth > 0 && held[depth - 1] == 0) --depth;
-  if (depth > 0) {
-    uint64_t following = next.empty() ? 0 : block_name(ns, next[0]);
-    if (depth < names.size()) following = names[depth];
-    facts->set_forks(index_.forked(names[depth - 1], request.request() ? following : 0));
-  }
-  for (const HolderHint& hint : index_.hints_for(names)) {
-    facts->add_hint_positions(hint.position);
-    facts->add_hint_holders(static_cast<uint64_t>(hint.holder));
-  }
+  const size_t depth = depth_of(held);
+  const uint64_t next_name = next.empty() ? 0 : block_name(ns, next[0]);
+  add_forks_and_hints(names, depth, next_name, request.request(), facts);
   facts->set_copies(1);
   if (view_ != nullptr) add_heat(ns, names, held, request.request(), facts);
   facts->set_fill(static_cast<float>(fill()));
   add_pressure(ns, keys.size() - depth, facts);
   return ok_status();
+}
+
+void PromptAdvisor::advise_on_tail(NamespaceId ns, std::span<const ChunkKey> keys,
+                                   std::span<const uint64_t> held,
+                                   const proto::LookupRequest& request, proto::PromptFacts* facts) {
+  const size_t count = request.tail_keys();
+  const std::vector<uint64_t> names = names_of(ns, keys.first(count));
+  add_forks_and_hints(names, depth_of(held.first(count)), 0, request.request(), facts);
+}
+
+/// `next`: the block after `names`, or 0. `counts`: the lookup adds to the forks.
+void PromptAdvisor::add_forks_and_hints(std::span<const uint64_t> names, size_t depth,
+                                        uint64_t next, bool counts, proto::PromptFacts* facts) {
+  if (depth > 0) {
+    const uint64_t following = depth < names.size() ? names[depth] : next;
+    facts->set_forks(index_.forked(names[depth - 1], counts ? following : 0));
+  }
+  for (const HolderHint& hint : index_.hints_for(names)) {
+    facts->add_hint_positions(hint.position);
+    facts->add_hint_holders(static_cast<uint64_t>(hint.holder));
+  }
 }
 
 double PromptAdvisor::fill() const {

@@ -29,6 +29,10 @@ class PromptAdvisor {
   /// node's own tiers, or 0. kInvalidArgument: `request.next` is no key.
   Status advise(NamespaceId ns, std::span<const ChunkKey> keys, std::span<const uint64_t> held,
                 const proto::LookupRequest& request, proto::PromptFacts* facts);
+  /// Fills only the forks and hints, for the first LookupRequest::tail_keys of those keys.
+  void advise_on_tail(NamespaceId ns, std::span<const ChunkKey> keys,
+                      std::span<const uint64_t> held, const proto::LookupRequest& request,
+                      proto::PromptFacts* facts);
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   /// Notes how many objects a block of the namespace has on all ranks and in all groups.
   void note_parts(NamespaceId ns, const proto::PromptUsed& prompt);
@@ -51,6 +55,8 @@ class PromptAdvisor {
  private:
   uint64_t objects_per_block(NamespaceId ns) const;
   double fill() const;
+  void add_forks_and_hints(std::span<const uint64_t> names, size_t depth, uint64_t next,
+                           bool counts, proto::PromptFacts* facts);
   void add_heat(NamespaceId ns, std::span<const uint64_t> names, std::span<const uint64_t> held,
                 bool counts, proto::PromptFacts* facts);
   void add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts);

@@ -121,7 +121,8 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
   FoundBlocks found;
   std::vector<uint64_t> held;
   std::vector<Pin> pins;
-  const Probed out{reply->mutable_infos(), request.prompt() ? &held : nullptr,
+  const bool has_tail = request.tail_keys() > 0 && request.tail_keys() <= keys.size();
+  const Probed out{reply->mutable_infos(), request.prompt() || has_tail ? &held : nullptr,
                    request.lease_ms() > 0 ? &pins : nullptr};
   const std::vector<bool> present = probe(context, ns->asked, keys, &found, out);
   if (request.prompt()) {
@@ -131,6 +132,8 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
     reply->mutable_prompt()->set_link(static_cast<uint32_t>(link.health));
     reply->mutable_prompt()->set_timely_bytes(link.timely_bytes);
   }
+  if (has_tail)
+    context->advisor->advise_on_tail(ns->id, keys, held, request, reply->mutable_tail());
   if (request.request()) {
     const uint64_t engine = session->client_number(request.client());
     if (request.prompt()) context->advisor->note_search(ns->id, engine, keys);

@@ -102,8 +102,6 @@ class PrefixSearch:
         windows = self._all_blocks_of(self._windows)
         if self._has_asked_all:
             yield from self._ask(wanted + windows, counted=counted, lease=lease)
-            if self._may_have_missed_windows(limit):
-                yield from self._ask(windows, counted=False, lease=lease)
             return
         has_lead = bool(self._missing[self.groups[0].rule])
         if self._windows and not (has_lead and fit_one_lookup(wanted + windows)):
@@ -119,14 +117,6 @@ class PrefixSearch:
         lookup = begun(lookup)
         yield from bound
         yield from lookup
-
-    def _may_have_missed_windows(self, limit: int) -> bool:
-        """The client asks only the holders of runs for the windows. It finds the holder of a
-        conversation that is shorter than a run afterwards."""
-        found = self.answer(limit)
-        lacks_all_runs = bool(found.runs) and not any(found.runs)
-        held_tokens = max(found.hit_tokens, self._cached_tokens, self.probe.claimed_tokens)
-        return lacks_all_runs and not found.failed and found.attended_tokens > held_tokens
 
     def _all_blocks_of(
         self, groups: Sequence[GroupNamespace]
