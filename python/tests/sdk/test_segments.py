@@ -136,6 +136,8 @@ def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, sha
         with engine_of(node, hybrid) as engine:
             for prompt in [each[:-2] for each in prompts] + prompts:
                 engine.serve(prompt)
+        spare_bytes = shared_runs * (256 << 10)
+        until(lambda: metric(node, "spare_bytes") == spare_bytes, "the prefix has spare copies")
         assert node.stop() == 0
         (tmp_path / "drive0").unlink()  # it got the first prompt
         node.start()
