@@ -412,7 +412,11 @@ def test_a_full_second_drive_causes_no_writes_for_spare_copies(
     tmp_path, old_talks, shared_runs, room_runs
 ):
     written = 'write_bytes_total{tier="nvme"}'
-    with node_with_drives(tmp_path, 2, 64) as node, engine_of(node, hybrid=False) as engine:
+    with (
+        folder_in_memory(tmp_path) as folder,  # a drive that stalls sends its prompts to the other
+        node_with_drives(folder, 2, 64) as node,
+        engine_of(node, hybrid=False) as engine,
+    ):
         drain(node, 0)
         for talk in range(old_talks):
             engine.serve(runs(f"old{talk}", 16), durability="nvme")
