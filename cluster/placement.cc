@@ -272,7 +272,9 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
   const bool lacks_tail = search.found_all() && search.lacks_tail(*plan.home, prefix);
   if (lacks_keys || lacks_tail) plan.copies.push_back({*plan.home, prefix});
   // Each next turn would copy its hot prefix again, because it has not asked the other holders.
-  if (!search.ended_at_home() || search.found_all()) replicate(nodes, keys, search, &plan);
+  const bool is_next_turn =
+      search.ended_at_home() && !(search.found_all() && search.found_conversation());
+  if (!is_next_turn) replicate(nodes, keys, search, &plan);
   plan.hints = forwarding_hints(keys.size(), search, *plan.home);
   const bool had_a_choice = std::count_if(nodes.begin(), nodes.end(), usable) > 1;
   if (had_a_choice && search.depth() < keys.size()) {

@@ -2,15 +2,17 @@
 
 namespace terrace {
 
-uint32_t PromptIndex::forked(uint64_t last, uint64_t next) {
-  if (next == 0) {
-    const Fork* const fork = forks_.find(last);
-    return fork == nullptr ? 0 : fork->count;
-  }
-  Fork& fork = forks_.use(last);
+uint32_t PromptIndex::forks_with(uint64_t last, uint64_t next) const {
+  const Fork* const known = forks_.find(last);
+  const Fork fork = known == nullptr ? Fork{} : *known;
   // An engine may search for one prompt several times in a row.
-  if (fork.next != next) fork = {next, fork.count + 1};
-  return fork.count;
+  return next == 0 || next == fork.next ? fork.count : fork.count + 1;
+}
+
+uint32_t PromptIndex::forked(uint64_t last, uint64_t next) {
+  const uint32_t forks = forks_with(last, next);
+  if (next != 0) forks_.use(last) = {next, forks};
+  return forks;
 }
 
 void PromptIndex::add_hint(uint64_t block, NodeId holder) {

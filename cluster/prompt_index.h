@@ -20,6 +20,8 @@ class PromptIndex {
   /// Records that a prompt has the block `next` after `last`, the last one of it that the node
   /// holds. Returns NodeAnswer::forks. With a `next` of 0 it records nothing.
   uint32_t forked(uint64_t last, uint64_t next);
+  /// Returns what forked() would, and records nothing.
+  uint32_t forks_with(uint64_t last, uint64_t next) const;
   void add_hint(uint64_t block, NodeId holder);
   /// The hints for any of a prompt's blocks.
   std::vector<HolderHint> hints_for(std::span<const uint64_t> blocks) const;

@@ -28,6 +28,9 @@ TEST(PromptIndex, CountsDifferentSuccessorsButNoRepeatedSearch) {
   EXPECT_EQ(index.forked(1, 11), 2u);
   EXPECT_EQ(index.forked(1, 0), 2u);
   EXPECT_EQ(index.forked(2, 0), 0u);
+  EXPECT_EQ(index.forks_with(1, 11), 2u);
+  EXPECT_EQ(index.forks_with(1, 12), 3u);
+  EXPECT_EQ(index.forked(1, 0), 2u);
 }
 
 TEST(PromptIndex, KeepsTheTwoNewestHoldersAndRestoresTheirOrder) {

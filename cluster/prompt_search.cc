@@ -231,8 +231,8 @@ void PromptSearch::ask_first() {
     return;
   }
   if (own.empty()) ask_possible_homes();
-  // Without a known prefix, all clients would ask the same keepers, for their system prompt.
-  if (options_.expected_keys > 0 && !options_.unrelated) ask_others_too(options_.expected_keys);
+  // Without a known holder, all clients would ask the same keepers, for their system prompt.
+  if (!options_.expected.empty() && !options_.unrelated) ask_others_too(options_.expected_keys);
 }
 
 /// A round that leaves the host takes a round trip anyway. `gap`: the first key that the nodes of
@@ -293,6 +293,12 @@ std::vector<uint32_t> PromptSearch::hinted_nodes() const {
   for (const NodeAnswer& answer : answers_) {
     for (const HolderHint& hint : answer.hints) {
       if (needs_hint(hint.position)) hints.push_back(hint);
+    }
+  }
+  for (const TailAnswer& tail : tails_) {
+    if (!found_only_earlier_runs() || nodes_[tail.node].id != options_.earlier->home) continue;
+    for (const HolderHint& hint : tail.hints) {
+      if (hint.position >= options_.earlier->tail_keys) hints.push_back({tail.runs, hint.holder});
     }
   }
   std::stable_sort(hints.begin(), hints.end(), [](const HolderHint& a, const HolderHint& b) {

@@ -311,6 +311,15 @@ TEST(PromptSearchTest, one_round_asks_the_home_and_others_if_its_answer_alone_ca
   }
 }
 
+TEST(PromptSearchTest, a_next_turn_without_a_run_copies_no_hot_prefix_again) {
+  ShortTurn turn(8, 3);
+  turn.keys.pop_back();
+  turn.cluster.nodes[1].facts.hot = turn.cluster.nodes[1].facts.copies = 3;
+  const PromptSearch found = turn.search();
+  ASSERT_TRUE(found.ended_at_home());
+  EXPECT_TRUE(plan_prompt(turn.cluster.members, turn.keys, found, turn.keys[0], 1).copies.empty());
+}
+
 TEST(PromptSearchTest, the_home_gets_a_copy_of_the_single_chunks_at_the_end_of_a_prompt) {
   ShortTurn turn(8, 3);
   turn.keys.pop_back();

@@ -406,14 +406,23 @@ void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& fact
   add_hints_of(facts, piece.first, piece.count, &answer.hints);
 }
 
+/// Those of other hosts, while the home of the earlier turn has the found prefix in all parts.
+void ClusterSearch::mark_needless_nodes() {
+  if (!earlier_) return;
+  const uint32_t home = *index_of(nodes_.candidates, earlier_->home);
+  const auto is_other = [&](uint32_t node) {
+    return node != home && !nodes_.candidates[node].local;
+  };
+  if (std::ranges::none_of(asked_, [&](const auto& its) { return is_other(its.first); })) return;
+  const auto is_on_home = [&](size_t key) { return holds(home, key); };
+  const bool home_suffices = lead_->home_suffices() && !lacks_other_parts(is_on_home);
+  for (auto& [node, asked] : asked_) asked.needless = home_suffices && is_other(node);
+}
+
 void ClusterSearch::advance() {
   // Each node reports the shared tier's copies, but another one may have them in a faster tier.
   if (missing_ == 0 && !query_.request && !has_shared_copies_) return finish();
-  const bool home_suffices = lead_->home_suffices() && !lacks_other_parts(true);
-  for (auto& [node, asked] : asked_) {
-    const Candidate& its = nodes_.candidates[node];
-    asked.needless = home_suffices && !its.local && its.id != earlier_->home;
-  }
+  mark_needless_nodes();
   const auto waits = [](const auto& entry) {
     return entry.second.waits() && !entry.second.overdue;
   };
@@ -425,12 +434,12 @@ void ClusterSearch::advance() {
   if (loop->now() >= head_.deadline && !asked_.empty()) return finish();
   const std::vector<uint32_t> round = lead_->next_round();
   ask_round(round);
-  if (round.empty() && std::any_of(asked_.begin(), asked_.end(), waits)) return;
-  if (round.empty() && !ask_for_other_parts()) {
+  const bool awaits_holders = std::any_of(asked_.begin(), asked_.end(), waits);
+  if (round.empty() && !ask_for_other_parts(awaits_holders)) {
     const auto needed = [this](const auto& entry) {
       return entry.second.waits() && expected(entry.first);
     };
-    if (std::none_of(asked_.begin(), asked_.end(), needed)) finish();
+    if (!awaits_holders && std::none_of(asked_.begin(), asked_.end(), needed)) finish();
     return;
   }
   if (std::none_of(asked_.begin(), asked_.end(), waits)) return advance();
@@ -444,7 +453,8 @@ void ClusterSearch::ask_round(std::span<const uint32_t> round) {
     if (!asked_.contains(node)) ask_first_time(node);
   }
   if (round.empty() || lead_->depth() > 0 || !query_.on_unknown_prompt) return;
-  if (std::ranges::any_of(round, [this](uint32_t node) { return is_likely(node); })) return;
+  const auto is_named = [this](uint32_t node) { return is_likely(node); };
+  if (!has_answer_from_other_host() && std::ranges::any_of(round, is_named)) return;
   if (!std::exchange(has_told_unknown_prompt_, true)) query_.on_unknown_prompt();
 }
 
@@ -456,18 +466,17 @@ bool ClusterSearch::is_likely(uint32_t node) const {
          query_.expects_only || std::ranges::find(expected_, node) != expected_.end();
 }
 
-/// Whether a round trip has passed, and has found some of the prompt. Other nodes may have that
-/// prefix too, and a further question to each of them would be the third round trip.
-bool ClusterSearch::has_prefix_from_other_host() const {
-  const auto is_remote = [this](const NodeAnswer& answer) {
+bool ClusterSearch::has_answer_from_other_host() const {
+  return std::ranges::any_of(lead_->answers(), [this](const NodeAnswer& answer) {
     return !nodes_.candidates[answer.node].local;
-  };
-  return lead_->depth() > 0 && std::ranges::any_of(lead_->answers(), is_remote);
+  });
 }
 
 void ClusterSearch::ask_first_time(uint32_t node) {
   const bool likely = is_likely(node);
-  const bool asks_all_parts = likely || (prompts_ && has_prefix_from_other_host());
+  // The node may have the found prefix too, and a second question would be the third round trip.
+  const bool is_second_trip = prompts_ && lead_->depth() > 0 && has_answer_from_other_host();
+  const bool asks_all_parts = likely || is_second_trip;
   ask(node, asks_all_parts ? pieces_.size() : lead_pieces_);
   asked_[node].unlikely = !likely;
   if (!asks_all_parts || query_.chunks == nullptr) return;
@@ -481,35 +490,46 @@ void ClusterSearch::ask_first_time(uint32_t node) {
   ask_for_chunks(node, runs);
 }
 
-/// The tokens of the first part's tail that its conversation has stored instead of a run.
+/// The tokens of the first part's tail before its first missing chunk.
 size_t ClusterSearch::stored_tail_tokens() const {
   const std::optional<size_t> tail = first_tail();
-  if (!tail || lead_->found_conversation()) return 0;
+  if (!tail) return 0;
   size_t key = first_keys_[*tail];
   while (key < first_keys_[*tail + 1] && found_[key]) ++key;
   return (key - first_keys_[*tail]) * query_.parts[*tail].block_tokens;
 }
 
-/// Whether a further part lacks keys of the found prefix. `is_next_turn`: the rest of the tail is
-/// new, so no node has it.
-bool ClusterSearch::lacks_other_parts(bool is_next_turn) const {
+/// Whether a further part lacks keys of the prefix that the first part has, with its tail.
+bool ClusterSearch::lacks_other_parts(const std::function<bool(size_t key)>& has) const {
   const size_t tail_tokens = stored_tail_tokens();
   for (size_t p = 1; p < query_.parts.size(); ++p) {
     const SearchPart& part = query_.parts[p];
     if (part.cold || part.trailing > 0) continue;
     size_t count = part.keys_for(query_.parts[0], lead_->prefix());
-    if (part.tail && is_next_turn) count = std::min(count, tail_tokens / part.block_tokens);
+    if (part.tail) count = std::min(count, tail_tokens / part.block_tokens);
     for (size_t i = 0; i < count; ++i) {
-      if (!found_[first_keys_[p] + i]) return true;
+      if (!has(first_keys_[p] + i)) return true;
     }
   }
   return false;
 }
 
+/// Whether all runs are stored, and any node of a small cluster may have more of the tail. A save
+/// without a lookup may put the tail on another node than the runs. The rest of a next turn is new.
+bool ClusterSearch::may_lack_tail() const {
+  if (nodes_.slots.size() > kAskAllNodesMax) return false;
+  const std::optional<size_t> tail = first_tail();
+  if (!tail || !lead_->found_all() || lead_->ended_at_home()) return false;
+  const SearchPart& part = query_.parts[*tail];
+  return stored_tail_tokens() < part.keys.size() * part.block_tokens;
+}
+
 /// A rank may have stored on another node than the first one did: after a failover, or as a client
-/// before 0.2. False: there is no node left to ask.
-bool ClusterSearch::ask_for_other_parts() {
-  const bool lacks = lacks_other_parts(lead_->ended_at_home());
+/// before 0.2. `awaits_holders`: their answers may still bring such keys, but hardly the whole
+/// tail. False: there is no node to ask.
+bool ClusterSearch::ask_for_other_parts(bool awaits_holders) {
+  const auto is_found = [this](size_t key) -> bool { return found_[key]; };
+  const bool lacks = may_lack_tail() || (!awaits_holders && lacks_other_parts(is_found));
   bool asks = false;
   for (uint32_t node = 0; lacks && node < nodes_.slots.size(); ++node) {
     const auto known = asked_.find(node);
@@ -687,8 +707,11 @@ std::optional<ClusterSearch::Found> ClusterSearch::chunks_of(size_t run) const {
   if (nodes_.slots.size() == 1) {
     needed = {0};
   } else if (run > 0) {
+    // A former home has no chunks behind the runs that a later turn has stored elsewhere.
+    const auto is_former = [&](uint32_t node) { return !holds_end(node, run); };
+    if (run > query_.earlier_prompt_runs) std::erase_if(needed, is_former);
     needed.push_back(result_.holders[run - 1]);
-  } else if (!lead_->ended_at_home()) {
+  } else if (!earlier_ || !lead_->ended_at_home()) {
     return std::nullopt;  // any node may have the first chunks
   }
   std::map<uint32_t, std::vector<KeyInfo>> chunks;  // by node
@@ -698,7 +721,7 @@ std::optional<ClusterSearch::Found> ClusterSearch::chunks_of(size_t run) const {
     if (its) answers.push_back({node, chunks[node] = *std::move(its)});
   }
   const auto has_answered = [&chunks](uint32_t node) { return chunks.contains(node); };
-  if (!std::ranges::all_of(needed, has_answered)) return std::nullopt;
+  if (answers.empty() || !std::ranges::all_of(needed, has_answered)) return std::nullopt;
   return first_holders(answers, answers.front().infos.size());
 }
 

@@ -189,11 +189,11 @@ bool LookupSearches::take_answered_chunks(const std::vector<SearchPart>& asked) 
   const auto found = std::ranges::count(single, StatusCode::kOk, &KeyInfo::code);
   // A run that has all its chunks is no end of a turn.
   if (found > 0 && found == std::ssize(single)) return false;
-  // The home has answered for the first shard. Copies of the other ones may be on their way to it.
-  const bool ended_at_tail = first().lead().ended_at_home() && !found_conversation();
+  // Another node may have the other shards, for example while they are copied to the home.
+  const bool may_be_elsewhere = first().nodes().slots.size() > 1 && !found_conversation();
   const bool lacks_shard = !single.empty() && chunks.usable < asked[0].keys.size() &&
                            single[chunks.usable].code == StatusCode::kOk;
-  if (ended_at_tail && lacks_shard) return false;
+  if (may_be_elsewhere && lacks_shard) return false;
   remember_holders(parts, answer->holders);
   take(parts, answer->infos);
   answered_holders_ = std::move(answer->holders);

@@ -73,8 +73,9 @@ class Calls:
 
     def _open(self, model: str, rule: GroupRule, run_blocks: int) -> GroupNamespace:
         layers = [terrace.Layer.opaque(self._block_bytes // BLOCK_TOKENS)]
-        fingerprint = terrace.Fingerprint(model, tokens_per_chunk=BLOCK_TOKENS, layers=layers)
-        namespace = self._client.namespace(f"{model}-{rule.group}", fingerprint)
+        name = f"{model}-{rule.group}"
+        fingerprint = terrace.Fingerprint(name, tokens_per_chunk=BLOCK_TOKENS, layers=layers)
+        namespace = self._client.namespace(name, fingerprint)
         if run_blocks > 1:
             namespace.open_runs(run_blocks)
         shards = tuple(bytes([shard]) for shard in range(len(self._pools)))

@@ -153,6 +153,8 @@ class RoundTrips(FleetCase):
         self.assertLessEqual(self.round_trips(here, other, 6, 3), 2)
         for blocks in 7, 40:
             self.assertEqual(self.round_trips(here, other, blocks, 3), 1)
+        there.call("requests", [own], 30)  # so little is stored that it begins anew
+        self.assertLessEqual(self.round_trips(here, own, 34, 30), 2)
 
     def check_short_turns_behind_a_system_prompt(self, here, there):
         """They end within the run in which the system prompt of 22 blocks ends."""
@@ -177,7 +179,16 @@ class RoundTrips(FleetCase):
         (shared,) = here.call("requests", [new], 80, store=False)
         self.assertLessEqual(self.round_trips(here, chat, 80, shared), 2)
 
+        (chat,) = conversations(1)
+        there.call("requests", [chat], 40)
+        self.assertEqual(here.call("requests", [chat], 42), [40])
+        there.call("erase", chat, list(range(42)))
+        self.assertLessEqual(self.round_trips(here, chat, 50, 0), 2)
+
     def check_conversations(self, here, there):
+        (in_last_run,) = conversations(1)
+        there.call("requests", [in_last_run], 65)
+        self.assertLessEqual(self.round_trips(here, in_last_run, 67, 65), 2)
         for blocks in 66, 642:
             new, own, other = conversations(3)
             stored = blocks - 16

@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import dataclasses
+import itertools
 import operator
 import random
 import time
@@ -293,6 +294,26 @@ def test_ranks_that_ask_for_the_first_shard_choose_one_home_behind_a_shared_pref
     assert len(set(homes)) >= min(2, len(cluster.nodes))
 
 
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+def test_a_rank_that_asks_before_the_first_one_chooses_the_same_home_for_a_short_turn(cluster):
+    clients = small_client(cluster), small_client(cluster)
+    for prefix in range(8):
+        other, first = (Group(each, f"early-{prefix}", run=4) for each in clients)
+        first.store(range(21), look_up(clients[1], [first.part(21)])[1])
+        for branch in range(3):  # the runs then count as shared
+            own = range(1000 + 100 * branch, 1020 + 100 * branch)
+            look_up(clients[1], [terrace.NamedPart(first.shards, names_of([*range(20), *own]))])
+        for chat in range(1, 10):
+            names = names_of([*range(21), 100 * chat, 100 * chat + 1])
+            homes = {
+                rank.namespace.client.lookup_named(
+                    [terrace.NamedPart(rank.shards, names)], seed=chat, counted=rank is first
+                ).wait().check().place[:8]
+                for rank in (other, first)
+            }  # fmt: skip
+            assert len(homes) == 1, (prefix, chat)
+
+
 def small_client(cluster):
     rings = {"load_ring_bytes": RING_BYTES, "save_ring_bytes": RING_BYTES}
     return cluster.client(device="cpu", **rings)
@@ -373,21 +394,47 @@ def test_a_next_turn_waits_for_no_other_node_than_its_home(
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 @each_system_prompt
-@each_addition
-def test_a_next_turn_finds_the_shard_that_the_home_of_its_single_blocks_lacks(
-    cluster, client, system_blocks, added_blocks
+@pytest.mark.parametrize("added_blocks", [2, 14, 200])
+@pytest.mark.parametrize("own_blocks", [6, 20, 40])
+def test_any_engine_finds_a_shard_that_the_home_of_a_conversation_lacks(
+    cluster, client, system_blocks, added_blocks, own_blocks
 ):
-    name = f"lacking-shard-{system_blocks}-{added_blocks}"
+    name = f"lacking-shard-{system_blocks}-{added_blocks}-{own_blocks}"
     chats = Chats(client, name, system_blocks)
     chats.share_system_prompt()
-    blocks = chats.blocks(0, 6)
+    blocks = chats.blocks(0, own_blocks)
     _, place = chats.hit(blocks)
-    other = next(n.id for n in client.nodes() if n.id != home_of(place))
-    writer = Group(small_client(cluster), name, run=16)
-    for shard, its_place in zip(writer.shards.shards, [place, place_on(other)], strict=True):
-        writer.shards = terrace.Shards([shard])
-        writer.store(blocks, its_place)
-    assert chats.hit(chats.blocks(0, 6 + added_blocks))[0] == len(blocks)
+    other = next(node.id for node in client.nodes() if node.id != home_of(place))
+    for shard, its_place in zip(chats.lead.shards.shards, [place, place_on(other)], strict=True):
+        batch = batch_of(terrace.Shards([shard]), blocks, chats.lead.run, its_place)
+        client.save_named([batch]).wait().check()
+    next_turn = chats.blocks(0, own_blocks + added_blocks)
+    with small_client(cluster) as second:
+        assert chats.hit(next_turn)[0] == len(blocks)
+        assert Chats(second, name, system_blocks).hit(next_turn)[0] == len(blocks)
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+def test_the_tail_of_a_prompt_is_found_on_a_node_without_its_runs(cluster, client):
+    writer = small_client(cluster)
+    for with_runs, with_tail in itertools.permutations(client.nodes(), 2):
+        name = f"apart-{with_runs.id}-{with_tail.id}"
+        Group(writer, name, run=4).store(range(20), place_on(with_runs.id))
+        Group(writer, name, run=4).store(range(20, 22), place_on(with_tail.id))
+        assert look_up(client, [Group(client, name, run=4).part(23)])[0] == [set(range(22))]
+
+
+def test_a_conversation_with_only_its_first_shard_is_a_miss_in_a_large_cluster():
+    with Cluster() as cluster:
+        for _ in range(17):
+            cluster.add()
+        first, second = (Chats(small_client(cluster), "one-shard", 0) for _ in range(2))
+        one_shard = terrace.Shards(first.lead.shards.shards[:1])
+        for chat in range(10):
+            blocks = first.blocks(chat, 80)
+            batch = batch_of(one_shard, blocks, first.lead.run, first.hit(blocks)[1])
+            first.client.save_named([batch]).wait().check()
+            assert second.hit(second.blocks(chat, 100))[0] == 0
 
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)

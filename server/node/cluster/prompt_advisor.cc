@@ -56,8 +56,12 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
   TERRACE_ASSIGN_OR_RETURN(const auto next, view_keys(request.next(), 1));
   const std::vector<uint64_t> names = names_of(ns, keys);
   const size_t depth = depth_of(held);
-  const uint64_t next_name = next.empty() ? 0 : block_name(ns, next[0]);
-  add_forks_and_hints(names, depth, next_name, request.request(), facts);
+  if (depth > 0) {
+    uint64_t following = next.empty() ? 0 : block_name(ns, next[0]);
+    if (depth < names.size()) following = names[depth];
+    facts->set_forks(index_.forked(names[depth - 1], request.request() ? following : 0));
+  }
+  add_hints_of(names, facts);
   facts->set_copies(1);
   if (view_ != nullptr) add_heat(ns, names, held, request.request(), facts);
   facts->set_fill(static_cast<float>(fill()));
@@ -70,16 +74,17 @@ void PromptAdvisor::advise_on_tail(NamespaceId ns, std::span<const ChunkKey> key
                                    const proto::LookupRequest& request, proto::PromptFacts* facts) {
   const size_t count = request.tail_keys();
   const std::vector<uint64_t> names = names_of(ns, keys.first(count));
-  add_forks_and_hints(names, depth_of(held.first(count)), 0, request.request(), facts);
+  if (const size_t depth = depth_of(held.first(count)); depth > 0) {
+    const uint64_t last = names[depth - 1];
+    const uint64_t following = depth < count ? names[depth] : 0;
+    // Only one rank counts its request. The others must get the same number, also before it.
+    facts->set_forks(request.request() ? index_.forked(last, following)
+                                       : index_.forks_with(last, following));
+  }
+  add_hints_of(names, facts);
 }
 
-/// `next`: the block after `names`, or 0. `counts`: the lookup adds to the forks.
-void PromptAdvisor::add_forks_and_hints(std::span<const uint64_t> names, size_t depth,
-                                        uint64_t next, bool counts, proto::PromptFacts* facts) {
-  if (depth > 0) {
-    const uint64_t following = depth < names.size() ? names[depth] : next;
-    facts->set_forks(index_.forked(names[depth - 1], counts ? following : 0));
-  }
+void PromptAdvisor::add_hints_of(std::span<const uint64_t> names, proto::PromptFacts* facts) const {
   for (const HolderHint& hint : index_.hints_for(names)) {
     facts->add_hint_positions(hint.position);
     facts->add_hint_holders(static_cast<uint64_t>(hint.holder));

@@ -55,8 +55,7 @@ class PromptAdvisor {
  private:
   uint64_t objects_per_block(NamespaceId ns) const;
   double fill() const;
-  void add_forks_and_hints(std::span<const uint64_t> names, size_t depth, uint64_t next,
-                           bool counts, proto::PromptFacts* facts);
+  void add_hints_of(std::span<const uint64_t> names, proto::PromptFacts* facts) const;
   void add_heat(NamespaceId ns, std::span<const uint64_t> names, std::span<const uint64_t> held,
                 bool counts, proto::PromptFacts* facts);
   void add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts);
