@@ -109,6 +109,14 @@ class TraceTest(CliCase):
         self.assertEqual(names[0], names[1][:2])
         self.assertTrue(all(3 < name < 2**52 for name in names[1]))
 
+    def test_only_the_name_of_a_new_trace_chooses_its_format(self):
+        source, folder = self.root / "source.kvt", self.root / "logs.json.d"
+        source.write_text(KVT)
+        folder.mkdir()
+        for name, begin in ("a.kvt", "# block_tokens=16"), ("a.jsonl", '{"chat_id"'):
+            self.run_terrace("trace", "convert", source, folder / name)
+            self.assertTrue((folder / name).read_text().startswith(begin), name)
+
     def test_files_that_are_no_traces_are_refused(self):
         cases = {
             "empty": (b"", 2, "empty"),

@@ -30,11 +30,7 @@ struct Copied {
 StatusOr<Copied> copy_trace(const CopyArguments& arguments, const Change& change, bool progress) {
   TERRACE_ASSIGN_OR_RETURN(TraceReader reader,
                            TraceReader::open(arguments.input, arguments.reading));
-  const TraceFormat json =
-      reader.format() == TraceFormat::qwen_jsonl || reader.block_tokens() == kQwenBlockTokens
-          ? TraceFormat::qwen_jsonl
-          : TraceFormat::mooncake_jsonl;
-  const TraceFormat format = arguments.format.of(arguments.output, json);
+  const TraceFormat format = arguments.format.of(arguments.output, reader.block_tokens());
   TERRACE_ASSIGN_OR_RETURN(TraceWriter writer,
                            TraceWriter::create(arguments.output, format, reader.block_tokens()));
   Progress bar("trace", 0, progress);

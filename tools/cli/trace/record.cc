@@ -105,7 +105,7 @@ class Recorder {
  private:
   Status begin(uint32_t block_tokens) {
     block_tokens_ = block_tokens;
-    const TraceFormat format = arguments_.format.of(arguments_.output, TraceFormat::mooncake_jsonl);
+    const TraceFormat format = arguments_.format.of(arguments_.output, block_tokens);
     TERRACE_ASSIGN_OR_RETURN(TraceWriter writer,
                              TraceWriter::create(arguments_.output, format, block_tokens));
     writer_ = std::make_unique<TraceWriter>(std::move(writer));

@@ -1,6 +1,9 @@
 // `terrace trace`: records what clients ask a node for, and works on files with such traces.
+#include <filesystem>
+
 #include "tools/cli/commands.h"
 #include "tools/cli/trace/trace_files.h"
+#include "tools/trace/trace_format.h"
 
 namespace terrace {
 
@@ -10,11 +13,13 @@ void OutputFormat::add_to(Command command) {
                      "Format of the new file; default: by its extension (.kvt, .jsonl)");
 }
 
-TraceFormat OutputFormat::of(const std::string& path, TraceFormat json_format) const {
+TraceFormat OutputFormat::of(const std::string& path, uint32_t block_tokens) const {
   if (choice == Choice::kvt) return TraceFormat::kvt;
   if (choice == Choice::mooncake) return TraceFormat::mooncake_jsonl;
   if (choice == Choice::qwen) return TraceFormat::qwen_jsonl;
-  return path.find(".json") == std::string::npos ? TraceFormat::kvt : json_format;
+  const std::string name = std::filesystem::path(path).filename();
+  if (name.find(".json") == std::string::npos) return TraceFormat::kvt;
+  return block_tokens == kQwenBlockTokens ? TraceFormat::qwen_jsonl : TraceFormat::mooncake_jsonl;
 }
 
 void add_trace(Command app, Invocation* invocation) {

@@ -14,8 +14,9 @@ struct OutputFormat {
   enum class Choice : uint8_t { by_name, kvt, mooncake, qwen };
   Choice choice = Choice::by_name;
   void add_to(Command command);
-  /// By the name of the file: .jsonl and .json are `json_format`, all others .kvt.
-  TraceFormat of(const std::string& path, TraceFormat json_format) const;
+  /// By the name of the file: .jsonl and .json have the JSON format for blocks of this size, and
+  /// all others are .kvt.
+  TraceFormat of(const std::string& path, uint32_t block_tokens) const;
 };
 
 void add_trace_record(Command trace, Invocation* invocation);
