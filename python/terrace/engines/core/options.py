@@ -46,8 +46,8 @@ _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
         "a number of seconds from 0.001 to 10",
     ),
     "copy_buffer_bytes": (
-        lambda value: type(value) is int and 0 <= value <= 1 << 40,
-        f"a whole number from 0 to {1 << 40}",
+        lambda value: type(value) is int and (value == 0 or 1 << 20 <= value <= 16 << 30),
+        f"a whole number from {1 << 20} to {16 << 30}, or 0",
     ),
     "io_threads": whole(0, 64),
     "data_connections": whole(0, 15),

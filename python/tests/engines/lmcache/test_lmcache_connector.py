@@ -224,6 +224,7 @@ def test_a_node_that_comes_later(own_node):
         ({"namespace": 7}, "namespace is 7; it must be a text"),
         ({"node_patience": 40}, "node_patience is 40; it must be a number of seconds from 0.001"),
         ({"follow_cluster": "no"}, "follow_cluster is 'no'; it must be true or false"),
+        ({"copy_buffer_bytes": 4096}, "copy_buffer_bytes is 4096; it must be a whole number"),
         ({"copy_buffer_bytes": "1GiB"}, "copy_buffer_bytes is '1GiB'; it must be a whole number"),
     ],
 )
