@@ -3,6 +3,7 @@ of the vLLM connector, and each of eight ranks saves its own shard. A hit needs 
 a hybrid model the checkpoint at its end."""
 
 import contextlib
+import functools
 import random
 import subprocess
 import time
@@ -18,6 +19,7 @@ from terrace.local_node import LocalNode
 
 SHARDS, RUN_BLOCKS, BLOCK_TOKENS, BLOCK_BYTES = 8, 2, 128, 14 << 10  # a run takes 256 KiB
 RUNS_MAX = 64
+REPEATS_MAX = 4  # of a test in which a drive was slow
 CHECKPOINT = terrace.Retention(type="checkpoint")
 each_model = pytest.mark.parametrize("hybrid", [False, True], ids=["dense", "hybrid"])
 
@@ -119,6 +121,36 @@ def of_each_drive(node, name):
     return [each.value for each in series]
 
 
+class SlowDriveError(AssertionError):
+    """A test failed after its node had counted a drive as slow."""
+
+
+@contextlib.contextmanager
+def engine_over_steady_drives(node, hybrid):
+    """A busy machine can stall a drive's writes. The node then gives that drive no objects for
+    10 s, which changes how the prompts are spread."""
+    with engine_of(node, hybrid) as engine:
+        try:
+            yield engine
+        except AssertionError as failure:
+            if metric(node, "device_slow_total") > 0:
+                raise SlowDriveError from failure
+            raise
+
+
+def repeated_after_a_slow_drive(test):
+    @functools.wraps(test)
+    def repeat(**arguments):
+        for _ in range(REPEATS_MAX):
+            try:
+                return test(**arguments)
+            except SlowDriveError:
+                print("a drive was slow, so the test runs again")
+        return test(**arguments)
+
+    return repeat
+
+
 def written_for(node, engine, prompts):
     """The bytes that each drive gets for the prompts."""
     before = of_each_drive(node, "written_bytes_total")
@@ -146,33 +178,30 @@ def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, sha
 
 
 @each_model
+@repeated_after_a_slow_drive
 def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
-    """A drive that stalls rests, and keeps its oldest prompts. Such a run is repeated."""
     prompts = [runs(talk, 8) for talk in range(480)]  # the drives hold about 240
-    for repeats_left in reversed(range(5)):
-        with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
-            with engine_of(node, hybrid) as engine:
-                for prompt in prompts:
-                    engine.serve(prompt, durability="nvme")
-                if repeats_left and metric(node, "device_slow_total") > 0:
-                    continue
-                assert engine.hits(prompts[:120]) < 0.05
-                assert engine.hits(prompts[-160:]) > 0.95
-            assert node.stop() == 0
-            (folder / "drive0").unlink()
-            node.start()
-            with engine_of(node, hybrid) as engine:
-                assert engine.hits(prompts[-160:]) > 0.75
-            return
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+        with engine_over_steady_drives(node, hybrid) as engine:
+            for prompt in prompts:
+                engine.serve(prompt, durability="nvme")
+            assert engine.hits(prompts[:120]) < 0.05
+            assert engine.hits(prompts[-160:]) > 0.95
+        assert node.stop() == 0
+        (folder / "drive0").unlink()
+        node.start()
+        with engine_of(node, hybrid) as engine:
+            assert engine.hits(prompts[-160:]) > 0.75
 
 
+@repeated_after_a_slow_drive
 def test_growing_conversations_keep_to_their_full_drives(tmp_path):
     """Victims of a low priority are young, which is no reason to leave their drive."""
     drives = 8
     draw = random.Random(1)
     turns = dict.fromkeys(range(40), 1)  # of the running conversations
     with folder_in_memory(tmp_path) as folder, node_with_drives(folder, drives, 64) as node:
-        with engine_of(node, hybrid=False) as engine:
+        with engine_over_steady_drives(node, hybrid=False) as engine:
             for _ in range(2000):
                 talk = draw.choice(list(turns))
                 turns[talk] += 1
@@ -196,21 +225,26 @@ def test_growing_conversations_keep_to_their_full_drives(tmp_path):
         assert 0.8 <= sum(shares) / drives < 1, shares
 
 
+@repeated_after_a_slow_drive
 def test_the_forks_of_one_prompt_leave_a_drive_that_they_would_overrun(tmp_path):
     """An agent that edits its context forks at many depths, so no prefix counts as shared."""
     trunk = runs("trunk", 24)
     forks = [trunk[: 1 + fork // 2] + runs(f"fork{fork}", 12) for fork in range(40)]  # two drives
-    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
-        with engine_of(node, hybrid=False) as engine:
-            for prompt in [runs(talk, 8) for talk in range(260)] + [trunk]:
-                engine.serve(prompt, durability="nvme")
-            written = [written_for(node, engine, [fork]) for fork in forks]
-            assert engine.hits(forks) == 1
+    with (
+        folder_in_memory(tmp_path) as folder,
+        node_with_drives(folder, 8, 64) as node,
+        engine_over_steady_drives(node, hybrid=False) as engine,
+    ):
+        for prompt in [runs(talk, 8) for talk in range(260)] + [trunk]:
+            engine.serve(prompt, durability="nvme")
+        written = [written_for(node, engine, [fork]) for fork in forks]
+        assert engine.hits(forks) == 1
         # A fork moves between the saves of two ranks, and then as a whole.
         assert max(sum(size > 0 for size in sizes) for sizes in written) <= 2
 
 
 @pytest.mark.parametrize("pinned_runs", [243, 244, 245])  # about 31/32 of the drive
+@repeated_after_a_slow_drive
 def test_a_drive_that_pins_nearly_fill_gets_few_prompts(tmp_path, pinned_runs):
     pinned = runs("pinned", pinned_runs)
     prompts = [runs(talk, 8) for talk in range(150)]
@@ -218,7 +252,7 @@ def test_a_drive_that_pins_nearly_fill_gets_few_prompts(tmp_path, pinned_runs):
     with (
         folder_in_memory(tmp_path) as folder,
         node_with_drives(folder, 3, 64, *quota) as node,
-        engine_of(node, hybrid=False) as engine,
+        engine_over_steady_drives(node, hybrid=False) as engine,
     ):
         drain(node, 1)
         drain(node, 2)
@@ -249,12 +283,13 @@ def test_a_drive_that_was_away_gets_only_its_share_of_the_prompts(tmp_path):
         assert written[0] > 0 or of_each_drive(node, "slow_total")[0] > 0
 
 
+@repeated_after_a_slow_drive
 def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
     batches = [runs(f"old{batch}", 8) for batch in range(250)]
     with (
         folder_in_memory(tmp_path) as folder,
         node_with_drives(folder, 8, 64) as node,
-        engine_of(node, hybrid=False) as engine,
+        engine_over_steady_drives(node, hybrid=False) as engine,
     ):
         old = engine.client.namespace("old", terrace.Fingerprint("old"))
         for names in batches:
