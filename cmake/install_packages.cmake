@@ -14,8 +14,9 @@ list(JOIN CMAKE_CROSSCOMPILING_EMULATOR , emulator)
 install(CODE "
   set(ENV{QEMU} \"${emulator}\")
   execute_process(COMMAND ${Python3_EXECUTABLE} ${packaging}/manual_pages.py
-                          $<TARGET_FILE:terrace> $<TARGET_FILE:terraced>
-                          $<TARGET_FILE:terrace-controller> $<TARGET_FILE:terrace-index>
+                          $<TARGET_FILE:terrace> $<TARGET_FILE:terrace-evaluation>
+                          $<TARGET_FILE:terraced> $<TARGET_FILE:terrace-controller>
+                          $<TARGET_FILE:terrace-index>
                           \$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/share/man
                   COMMAND_ERROR_IS_FATAL ANY)"
         COMPONENT node EXCLUDE_FROM_ALL)

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Makes the manual pages of programs from what they print with --help.
 
-Usage: manual_pages.py COMMAND_LINE SERVER... FOLDER; writes FOLDER/man1/terrace.1.gz for the first,
-FOLDER/man8/terraced.8.gz and so on for the others. For programs of another CPU, the variable QEMU has
+Usage: manual_pages.py COMMAND_LINE EVALUATION SERVER... FOLDER; writes FOLDER/man1/terrace.1.gz for
+the command line, and FOLDER/man8/terraced.8.gz and so on for the servers. EVALUATION is the program
+that the command line starts for some commands. For programs of another CPU, the variable QEMU has
 the emulator's command, with commas between its words."""
 import gzip
 import os
@@ -12,9 +13,9 @@ import subprocess
 import sys
 
 
-def run(program, *arguments):
-    """What the program prints when it is called by its name, without a folder."""
-    words = [pathlib.Path(program).name]
+def run(name, program, *arguments):
+    """What the program prints when it is called by `name`."""
+    words = [name]
     if emulator := os.environ.get("QEMU"):
         words = [*emulator.split(","), "-0", *words, program]
         program = words[0]
@@ -66,9 +67,17 @@ def write_part(out, heading, lines):
         out += ["", *(roff(line) for line in lines if line)]
 
 
-def write_command(out, program, command):
+def commands_of(program):
+    """The subcommands that the program's help lists."""
+    help_text = run(pathlib.Path(program).name, program, "--help")
+    return [term for heading, lines in parts(help_text) if heading.startswith("Subcommands")
+            for term, _ in entries(lines)]
+
+
+def write_command(out, name, program, command):
     """The section of one command of the program, then those of its own commands."""
-    description, usage, *rest = filter(None, run(program, *command, "--help").split("\n", 2))
+    help_text = run(name, program, *command, "--help")
+    description, usage, *rest = filter(None, help_text.split("\n", 2))
     inner = []
     out += [f".SS {roff(usage.removeprefix('Usage: '))}", roff(description)]
     for heading, lines in parts(rest[0]):
@@ -77,42 +86,42 @@ def write_command(out, program, command):
         else:
             common = (i for i, line in enumerate(lines) if line.startswith("Exit codes:"))
             write_part(out, heading, lines[:next(common, None)])  # the page says that once
-    for name in inner:
-        write_command(out, program, [*command, name])
+    for word in inner:
+        write_command(out, name, program, [*command, word])
 
 
-def page_of(program, section):
-    """The page, from a help text that begins with "name - what it is" and a line "Usage: ..."."""
+def page_of(program, section, delegated):
+    """The page, from a help text that begins with "name - what it is" and a line "Usage: ...".
+    `delegated` maps commands to the other program that runs them. That program is asked directly,
+    because an emulated program cannot start another one."""
     name = pathlib.Path(program).name
     title, usage, rest = re.fullmatch(r"(.+)\n+Usage: (.+)\n((?:.*\n)*)",
-                                      run(program, "--help")).groups()
-    version = run(program, "--version").strip()
+                                      run(name, program, "--help")).groups()
+    version = run(name, program, "--version").strip()
     out = [f'.TH {name.upper()} {section} "" "{version}" "Terrace"', ".SH NAME", roff(title),
            ".SH SYNOPSIS", roff(usage)]
-    commands = []
     for heading, lines in parts(rest):
-        if heading.startswith("Subcommands"):
-            commands += [term for term, _ in entries(lines)]
-            continue
-        if any(lines):
-            name, _, remark = heading.partition(" (")  # "Options (in the file with _ for -)"
-            out.append(f".SH {name.upper() or 'NOTES'}")
+        if any(lines) and not heading.startswith("Subcommands"):
+            subject, _, remark = heading.partition(" (")  # "Options (in the file with _ for -)"
+            out.append(f".SH {subject.upper() or 'NOTES'}")
             if remark:
                 out.append(roff(remark[0].upper() + remark[1:-1] + "."))
             write_part(out, heading, lines)
+    commands = commands_of(program)
     if commands:
         out.append(".SH COMMANDS")
     for command in commands:
-        write_command(out, program, [command])
+        write_command(out, name, delegated.get(command, program), [command])
     return "\n".join(out) + "\n"
 
 
 def main():
-    command_line, *servers, folder = sys.argv[1:]
+    command_line, evaluation, *servers, folder = sys.argv[1:]
+    delegated = dict.fromkeys(commands_of(evaluation), evaluation)
     for program, section in ((command_line, 1), *((server, 8) for server in servers)):
         path = pathlib.Path(folder) / f"man{section}" / f"{pathlib.Path(program).name}.{section}.gz"
         path.parent.mkdir(parents=True, exist_ok=True)
-        page = page_of(program, section)
+        page = page_of(program, section, delegated)
         path.write_bytes(gzip.compress(page.encode(), mtime=0))
 
 
