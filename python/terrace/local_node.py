@@ -44,6 +44,7 @@ class LocalNode:
         self._name = program
         self._options = ("--data-port", "0", *options) if program == "terraced" else options
         self._log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (open as long as this object)
+        weakref.finalize(self, self._log.close)
         # Otherwise another program could get the port between a stop and the next start.
         reservation = _reserve_port()
         weakref.finalize(self, reservation.close)

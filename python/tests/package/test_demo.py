@@ -55,7 +55,7 @@ def test_wrong_usage():
     for options, message in {
         ("--tokens", "1"): "16 to 8192",
         ("--endpoints", "127.0.0.1:1"): "127.0.0.1:1",
-        ("--directory", "/nowhere"): "/nowhere",
+        ("--directory", "/nowhere"): "in /nowhere: No such file or directory; name another",
     }.items():
         running = demo(*options)
         assert message in running.communicate(timeout=60)[1]

@@ -248,7 +248,14 @@ class Demo:
 
 def start_node(stack: contextlib.ExitStack, directory: str, tokens: int) -> LocalNode:
     """A node whose files are removed with `stack`."""
-    files = stack.enter_context(tempfile.TemporaryDirectory(prefix="terrace-demo-", dir=directory))
+    try:
+        folder = tempfile.TemporaryDirectory(prefix="terrace-demo-", dir=directory)
+    except OSError as error:
+        raise RuntimeError(
+            f"cannot make the node's files in {directory}: {error.strerror}; "
+            "name another directory with --directory"
+        ) from error
+    files = stack.enter_context(folder)
     kv_bytes = tokens // BLOCK_TOKENS * LAYERS * BLOCK_BYTES
     size = str(max(256 * MIB, -(-kv_bytes // (64 * MIB)) * 128 * MIB))  # twice the KV
     node = LocalNode("--data-directory", files, "--nvme-bytes", size, "--dram-bytes", size)
