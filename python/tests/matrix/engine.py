@@ -133,13 +133,14 @@ class MatrixEngine(Engine):
         """Before the step, because a pooling request ends in it."""
         self.usage_max = max(self.usage_max, self.scheduler.kv_cache_manager.usage)
 
+    def step_until(self, condition, what):
+        step_until(condition, self.llm.llm_engine.step, what, HANG_SECONDS)
+
     def forget(self):
         """Empties vLLM's own cache. Afterwards a block that is not loaded holds noise."""
-        step_until(
+        self.step_until(
             lambda: not (self.scheduler.has_requests() or self.core.batch_queue),
-            self.llm.llm_engine.step,
             "the connector holds no block",
-            HANG_SECONDS,
         )
         assert self.llm.reset_prefix_cache()
         self.llm.collective_rpc(fill_with_noise)

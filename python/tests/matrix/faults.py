@@ -99,7 +99,7 @@ class Saboteur:
         """Repairs the node."""
         if self._thread is not None:
             self._thread.join()
-        if self._case.fault == "kill":
+        if self._case.fault == "kill" and self.struck:
             self._node.start()
         self._node.thaw()
         if self._case.fault == "lost":

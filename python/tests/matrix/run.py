@@ -36,6 +36,7 @@ DOCUMENTS = [[10, STORED_TOKENS]]
 DOCUMENT_TOKENS = STORED_TOKENS - 10
 # A stored prefix would come before the documents.
 LOADS_DOCUMENTS = {"documents": DOCUMENTS, "repair": "none", "max_offload_tokens": 0}
+FRONT_STEP_TOKENS = 32  # the least that the front of a jump computes in a step
 PREFILL_SECONDS = 20  # as the engine of a split believes
 FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
@@ -252,6 +253,9 @@ def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     saboteur.arm(case, prompts[0])
     with in_mode(setup):
         said = engine.ask(prompts)
+    if engine.pools and case.moment == "during-save":
+        # The connector saves after vLLM has accepted a step, with which a pooling request ends.
+        engine.step_until(lambda: saboteur.struck, "the connector saves")
     saboteur.end()
     for prompt, one in zip(prompts, said, strict=True):
         check(one, answers[tuple(prompt)], setup)
@@ -313,9 +317,13 @@ def check_jump(case, said, gained):
     seen = f"{jumps} jumps, computed {computed} tokens beside them, {said.cached} cached"
     if case.fault == "full-ring" or case.moment == "during-save":
         assert jumps, seen  # on a busy machine, the front may overtake the load
-    else:
-        assert said.cached < STORED_TOKENS - 32, seen
-        assert case.moment == "before-lookup" or (jumps and computed > 32), seen
+        return seen
+    assert said.cached < STORED_TOKENS - 32, seen
+    if case.moment != "before-lookup":
+        assert jumps, seen
+        # The other faults can fail the load within the first step, which ends the jump.
+        steps_min = 2 if case.fault == "stall" else 1
+        assert computed >= steps_min * FRONT_STEP_TOKENS, seen
     return seen
 
 
