@@ -295,6 +295,14 @@ void ChunkStore::count_miss(NamespaceId ns, const ChunkKey& key) {
   store_.metrics.misses[static_cast<size_t>(gone->reason)].add();
 }
 
+void ChunkStore::count_miss_of_any(std::span<const std::pair<NamespaceId, ChunkKey>> objects) {
+  for (const auto& [ns, key] : objects) {
+    const Removal* const gone = store_.removals.newest(ns, key);
+    if (gone != nullptr && gone->last) return count_miss(ns, key);
+  }
+  store_.metrics.misses[kMissUnknown].add();
+}
+
 StatusOr<Pin> ChunkStore::pin(NamespaceId ns, const ChunkKey& key) {
   const uint32_t id = store_.index.find(ns, key);
   if (id == kNoEntry) return StatusCode::kNotFound;

@@ -15,6 +15,7 @@
 #include <span>
 #include <unordered_map>
 #include <unordered_set>
+#include <utility>
 #include <vector>
 
 #include "base/chunk_key.h"
@@ -181,6 +182,9 @@ class ChunkStore {
   /// Counts a request for an object that does not exist, by the reason of its removal if the
   /// removal log still has it (config.departures_bytes).
   void count_miss(NamespaceId ns, const ChunkKey& key);
+  /// Counts one miss for a request that lacks some of these objects. Its reason is that of the
+  /// first object whose last copy was removed.
+  void count_miss_of_any(std::span<const std::pair<NamespaceId, ChunkKey>> objects);
   /// Tells the eviction policy what a request asked for, hits and misses
   /// (EvictionPolicy::requested). `prompt` has the block_name() of each block, and the time of the
   /// request by the loop's clock. Takes up to a microsecond for each block, so call it after the

@@ -139,15 +139,24 @@ void Operations::send_holder_hint(NamespaceId ns, uint32_t node, std::span<const
 
 void Operations::send_prompt_used(uint32_t node, std::vector<NamespaceId> namespaces,
                                   proto::PromptUsed message) {
-  when_up(node, [this, node, namespaces = std::move(namespaces),
-                 message = std::move(message)]() mutable {
-    for (size_t i = 0; i < namespaces.size(); ++i) {
-      const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(namespaces[i], node);
-      if (!remote_id.ok()) return;
-      message.mutable_parts(static_cast<int>(i))->set_namespace_id(*remote_id);
-    }
-    links_.send_hint(node, MessageKind::prompt_used, message);
-  });
+  when_up(node,
+          [this, node, namespaces = std::move(namespaces), message = std::move(message)]() mutable {
+            auto ns = namespaces.begin();
+            for (proto::PromptUsed::Part& part : *message.mutable_parts()) {
+              const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(*ns++, node);
+              if (!remote_id.ok()) return;
+              part.set_namespace_id(*remote_id);
+            }
+            for (proto::PromptUsed::Missed& missed : *message.mutable_missed()) {
+              const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(*ns++, node);
+              if (!remote_id.ok()) {
+                message.clear_missed();  // the node still learns from the prompt
+                break;
+              }
+              missed.set_namespace_id(*remote_id);
+            }
+            links_.send_hint(node, MessageKind::prompt_used, message);
+          });
 }
 
 void Operations::probe(NamespaceId ns, uint32_t node) {

@@ -66,7 +66,8 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
     body->set_namespace_id(*remote_id);
     links_.send_hint(node, kind, *body);
   }
-  /// These two connect to the node if they must. `namespaces`: of the message's parts.
+  /// These two connect to the node if they must. `namespaces`: of the message's parts, and then of
+  /// its missed objects.
   void send_holder_hint(NamespaceId ns, uint32_t node, std::span<const ChunkKey> keys,
                         NodeId holder);
   void send_prompt_used(uint32_t node, std::vector<NamespaceId> namespaces,

@@ -92,6 +92,20 @@ std::vector<SearchPart> CheckpointParts::used(size_t hit_tokens) const {
   return used;
 }
 
+std::vector<SearchPart> CheckpointParts::missing(size_t hit_tokens) const {
+  std::vector<SearchPart> missing;
+  for (const Group& group : groups_) {
+    const BlockRange needed = checkpoints_between(parts_[group.first_part], hit_tokens, hit_tokens);
+    size_t block = needed.first;
+    while (block < needed.end && infos_[group.first_info + block].code == StatusCode::kOk) ++block;
+    if (block == needed.end) continue;
+    for (size_t p = group.first_part; p < group.end_part; ++p) {
+      missing.push_back(with_keys(p, {block, block + 1}));
+    }
+  }
+  return missing;
+}
+
 /// All shards of a block count like its first one.
 uint64_t CheckpointParts::bytes_saved(size_t hit_tokens) const {
   uint64_t saved = 0;

@@ -29,6 +29,8 @@ class CheckpointParts {
   const std::vector<KeyInfo>& infos() const { return infos_; }
   /// The checkpoints that a request with this hit loads, and those that it is about to store.
   std::vector<SearchPart> used(size_t hit_tokens) const;
+  /// The first missing block of each checkpoint that this hit needs, as a part for each shard.
+  std::vector<SearchPart> missing(size_t hit_tokens) const;
   /// As ChunkInfos::bytes_saved.
   uint64_t bytes_saved(size_t hit_tokens) const;
 

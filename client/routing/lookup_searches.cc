@@ -35,6 +35,13 @@ size_t LookupSearches::hit_tokens() const {
   return checkpoints_.parts().empty() ? 0 : runs_.prefix_tokens(checkpoints_.first_token());
 }
 
+std::vector<SearchPart> LookupSearches::missed_objects(size_t usable_chunks) {
+  std::vector<SearchPart> missed = checkpoints_.missing(hit_tokens());
+  std::ranges::move(runs_.missing_behind(usable_chunks), std::back_inserter(missed));
+  // A hit in the hot form needs no cold parts.
+  return options_.form == KvForm::hot ? missed : with_cold_parts(missed, options_.form);
+}
+
 /// The run whose checkpoints the next search needs. The first search has those at the end.
 size_t LookupSearches::run_of_checkpoints() const {
   const RunGrid grid = runs_.grid();

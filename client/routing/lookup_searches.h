@@ -46,6 +46,9 @@ class LookupSearches {
   const CheckpointParts& checkpoints() const { return checkpoints_; }
   /// Where the first part's stored prefix ends. 0 for a prompt without checkpoints.
   size_t hit_tokens() const;
+  /// The objects that could make a hit of so many chunks longer, each as a part with one key. The
+  /// checkpoints come first, because the hit needs them too.
+  std::vector<SearchPart> missed_objects(size_t usable_chunks);
   /// Names the nodes that hold most keys.
   void name_holders(PromptPlace* place) const;
   /// The single chunks in which the stored part of the prompt ends. Nullopt: it ends with a run, or

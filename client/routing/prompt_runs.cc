@@ -45,6 +45,12 @@ size_t PromptRuns::run_chunks(size_t part) const {
   return runs == nullptr ? 0 : runs->run_chunks;
 }
 
+/// The part has runs.
+SearchPart PromptRuns::runs_without_keys(size_t part) const {
+  const SearchPart& its = parts_[part];
+  return {its.runs.ns, {}, 0, its.runs.info->tokens_per_chunk, its.whole_bytes * run_chunks(part)};
+}
+
 std::vector<SearchPart> PromptRuns::next_search() {
   asked_.clear();
   std::vector<SearchPart> parts;
@@ -66,8 +72,7 @@ std::vector<SearchPart> PromptRuns::ask_for_runs() {
     const SearchPart& part = parts_[p];
     const size_t each = run_chunks(p), in_runs = each * stored_.size();
     if (in_runs > 0) {
-      parts.push_back(
-          {part.runs.ns, {}, 0, part.runs.info->tokens_per_chunk, part.whole_bytes * each});
+      parts.push_back(runs_without_keys(p));
       for (size_t last = each - 1; last < in_runs; last += each)
         parts.back().keys.push_back(*key_at(p, last));
       parts.back().next = key_at(p, in_runs);
@@ -183,6 +188,22 @@ std::vector<ChunkKey> PromptRuns::keys_of_run(size_t run) {
   std::vector<ChunkKey> keys;
   for (size_t i = first; i < end; ++i) keys.push_back(*key_at(0, i));
   return keys;
+}
+
+std::vector<SearchPart> PromptRuns::missing_behind(size_t chunks) {
+  std::vector<SearchPart> missing;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    const size_t chunk = parts_[p].keys_for(parts_[0], chunks);
+    if (chunk == parts_[p].keys.size()) continue;
+    if (infos_[first_keys_[p] + chunk].code == StatusCode::kOk) continue;
+    const size_t each = run_chunks(p);
+    if (each > 0 && chunk / each < stored_.size()) {
+      const size_t last_of_run = (chunk / each + 1) * each - 1;
+      missing.emplace_back(runs_without_keys(p)).keys = {*key_at(p, last_of_run)};
+    }
+    missing.emplace_back(parts_[p].without_keys()).keys = {*key_at(p, chunk)};
+  }
+  return missing;
 }
 
 bool PromptRuns::has_single_run() const {

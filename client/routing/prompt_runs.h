@@ -51,6 +51,9 @@ class PromptRuns {
   bool has_chunk_behind(size_t runs) const;
   /// The first part's chunks of a run. Behind the last run, they are the rest of the prompt.
   std::vector<ChunkKey> keys_of_run(size_t run);
+  /// For each part that lacks the chunk behind so many chunks of the first part: the objects that
+  /// could hold that chunk. These are its run and the single chunk, each as a part with one key.
+  std::vector<SearchPart> missing_behind(size_t chunks);
 
  private:
   /// Keys of the current search: `keys` objects with `each` chunks, from infos_[first] on.
@@ -58,6 +61,7 @@ class PromptRuns {
     size_t first = 0, keys = 0, each = 1;
   };
   size_t run_chunks(size_t part) const;
+  SearchPart runs_without_keys(size_t part) const;
   std::vector<SearchPart> ask_for_runs();
   std::vector<SearchPart> ask_for_chunks(size_t first_run, size_t end_run);
   void add_chunks(size_t part, size_t first, size_t count, SearchPart* to);

@@ -51,6 +51,16 @@ void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t
   }
 }
 
+/// Each of `objects` has one key.
+void add_missed(std::span<const SearchPart> objects, proto::PromptUsed* message,
+                std::vector<NamespaceId>* namespaces) {
+  const size_t count = std::min<size_t>(objects.size(), kKeysPerRequestMax);
+  for (const SearchPart& object : objects.first(count)) {
+    message->add_missed()->set_key(pack_keys(object.keys));
+    namespaces->push_back(object.ns);
+  }
+}
+
 class RoutedLookup final : public RoutedOp {
  public:
   RoutedLookup(std::vector<SearchPart> parts, std::vector<SearchPart> checkpoints,
@@ -252,6 +262,7 @@ class RoutedLookup final : public RoutedOp {
       add_names(each->parts()[0], chunk_parts(each->parts()), names, &message, &namespaces);
     }
     add_names(lead, checkpoints, names, &message, &namespaces);
+    add_missed(searches_.missed_objects(chunks.usable), &message, &namespaces);
     const size_t blocks = message.parts(0).names().size() / kNameBytes;
     const uint32_t run_chunks = searches_.lead_chunks();
     message.set_usable(chunks.usable / run_chunks);

@@ -29,7 +29,7 @@ void add_removals(const StoreMetrics& m, MetricSink* out) {
     out->counter(
         "terrace_storage_key_misses_total",
         "Keys not found, by reason (unknown: never stored here, or no longer in the removal log). "
-        "Of a prefix match, only the key that ended it.",
+        "Of a prompt or a prefix match, only the key that ended the hit.",
         m.misses[why],
         {{"reason", why == kMissUnknown ? "unknown" : name_of(static_cast<RemovalReason>(why))}});
   }

@@ -63,13 +63,31 @@ constexpr int repeated_field() {
   return 0;
 }
 
+Status count_prompt_miss(ChunkStore* store, const Session& session,
+                         const proto::PromptUsed& prompt) {
+  std::vector<std::pair<NamespaceId, ChunkKey>> objects;
+  for (const proto::PromptUsed::Missed& missed : prompt.missed()) {
+    TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(missed.key(), 1));
+    const Namespace* ns = session.find_namespace(missed.namespace_id());
+    if (ns != nullptr && !keys.empty()) objects.emplace_back(ns->id, keys[0]);
+  }
+  if (!objects.empty()) store->count_miss_of_any(objects);
+  return ok_status();
+}
+
 Status take_prompt_used(NodeContext* context, Session* session, const Message& message) {
   constexpr size_t kPartsMax = 1024;
   if (count_fields(message.body, proto::PromptUsed::kPartsFieldNumber) > kPartsMax) {
     return error(StatusCode::kInvalidArgument, "a prompt of more than 1024 parts");
   }
+  if (count_fields(message.body, proto::PromptUsed::kMissedFieldNumber) > kKeysPerRequestMax) {
+    return error(
+        StatusCode::kInvalidArgument,
+        "a prompt with more than " + std::to_string(kKeysPerRequestMax) + " missed objects");
+  }
   proto::PromptUsed prompt;
   TERRACE_RETURN_IF_ERROR(parse(message, &prompt));
+  TERRACE_RETURN_IF_ERROR(count_prompt_miss(context->store, *session, prompt));
   const auto tokens_of = [session](uint32_t id) -> std::optional<uint32_t> {
     const Namespace* opened = session->find_namespace(id);
     if (opened == nullptr) return std::nullopt;
