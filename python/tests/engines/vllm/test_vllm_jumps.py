@@ -246,6 +246,23 @@ def test_a_load_is_not_late_because_later_ones_share_its_link(own_node):
         assert (rig.counters["loads_late"], rig.prefill_tokens) == (0, 6 * 9)
 
 
+def test_an_overtaken_load_counts_as_late_if_its_request_ends_in_that_step(own_node):
+    with Rig(own_node, "dense") as rig:
+        rig.store(PROMPT)
+    with Rig(own_node, "dense", async_scheduling=False, max_num_batched_tokens=2 * STORED) as rig:
+        rig.set_link(1)
+        rig.link.stalls_at = rig.time.now
+        request = rig.add(rig.request(PROMPT, 1))
+        while not request.is_finished():  # vLLM plans no step ahead
+            rig.begin_step()
+            rig.threads.settle()
+            rig.end_step()
+        rig.drain()
+        assert rig.ways() == {"with_jump"}
+        assert rig.counters["loads_late"] == 1
+        assert rig.counters["tokens_computed_beside_loads"] == STORED
+
+
 def test_a_load_holds_no_miss_back(own_node):
     with stored_on(own_node) as rig:
         rig.set_link(0.2)

@@ -199,8 +199,7 @@ class Jumps:
         has_met = count > 0 and arrived > 0 and front >= jump.pieces[arrived - 1].tokens.start
         has_met = has_met and self._has_budget(request)  # else it would lose its place
         if has_met or not count:
-            self._statistics.add("tokens_computed_beside_loads", min(front, jump.end) - begin)
-            self._statistics.add("loads_late", not has_met and good > 0)
+            self._count_end(jump, is_late=not has_met and good > 0)
         if has_met:
             self._jump(jump, front)
         self._keep(jump, 0 if has_met else count)
@@ -208,6 +207,11 @@ class Jumps:
         if jump.pieces:
             jump.fronts.append(range(begin, front - request.num_in_flight_tokens))
             self._set_limit(jump, arrived, front)
+
+    def _count_end(self, jump: _Jump, *, is_late: bool) -> None:
+        front = min(jump.state.request.num_computed_tokens, jump.end)
+        self._statistics.add("tokens_computed_beside_loads", front - jump.fronts[0].start)
+        self._statistics.add("loads_late", is_late)
 
     def _has_budget(self, request: vllm.Request) -> bool:
         """Whether the requests before it leave it some tokens of the next step."""
@@ -269,6 +273,9 @@ class Jumps:
 
     def remove(self, request_id: str) -> None:
         if (jump := self.watched.pop(request_id, None)) is not None:
+            # A request can end with the step in which its front overtakes the load.
+            if jump.loans and jump.state.request.num_computed_tokens >= jump.end:
+                self._count_end(jump, is_late=not jump.loans[0].has_failed)
             self._keep(jump, 0)
             self._ended(jump.state, False)
 
