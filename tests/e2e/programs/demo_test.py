@@ -1,17 +1,24 @@
 #!/usr/bin/env python3
 """Goal: every check of the demos holds, also those that compare times.
-Method: the README's command, and `terrace demo` for other options.
+Method: tools/demo, and `terrace demo` for other options.
 
 Usage: demo_test.py DIRECTORY_OF_PROGRAMS"""
 
 import json
 import pathlib
+import shutil
 import subprocess
 import unittest
 
 from cli_harness import CliCase
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
+BUILD = """#!/bin/sh -e
+"{root}/tools/build" "$@" >&2
+shift
+mkdir -p build/release/bin
+for program; do cp "{root}/build/release/bin/$program" build/release/bin; done
+"""
 
 
 class DemoTest(CliCase):
@@ -33,8 +40,22 @@ class DemoTest(CliCase):
         self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
         self.assertEqual(len(report["checks"]), 14)
 
+    def script_in_a_new_checkout(self):
+        """tools/demo, whose build has only the programs that the script asks for."""
+        tools = self.root / "checkout/tools"
+        tools.mkdir(parents=True)
+        for name in ("demo", "environment"):
+            shutil.copy(ROOT / "tools" / name, tools)
+        (tools / "dev").symlink_to(ROOT / "tools/dev")
+        (tools / "build").write_text(BUILD.format(root=ROOT))
+        (tools / "build").chmod(0o755)
+        return tools / "demo"
+
     def test_the_demo_of_a_cluster(self):
-        report = self.run_json("demo", "--cluster", node=False, timeout=300)
+        command = [self.script_in_a_new_checkout(), "--cluster", "--json"]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        report = json.loads(done.stdout)
         self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
         phases = {phase["phase"]: phase for phase in report["phases"]}
         self.assertEqual(len(phases), 9)
