@@ -49,6 +49,10 @@ int ls_objects(const LsArguments& arguments, const Globals& globals) {
     std::printf("%s%zu objects in \"%s\"%s\n", entries.empty() ? "" : table.text().c_str(),
                 entries.size(), printable(arguments.ns).c_str(),
                 more ? "; there are more: raise --limit" : "");
+    if (entries.empty()) {
+      std::fflush(stdout);
+      std::fputs("`terrace ls --models` lists the KV that engines have stored.\n", stderr);
+    }
   }
   return round->finish("ls", {{"namespace", arguments.ns}, {"objects", objects}, {"more", more}});
 }

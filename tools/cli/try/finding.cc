@@ -101,7 +101,8 @@ TrialCause cause_of_miss(const TrialRecord& record) {
   if (!record.node_failure.empty() &&
       (lookup_failed || !is_vllm || (!saved && counted("terrace_lookups")))) {
     return {"node_down",
-            "A node does not answer. Start terraced, or name the engine's nodes with --node."};
+            "A node does not answer. Start terraced, restart it if it hangs, or name the engine's "
+            "nodes with --node."};
   }
   if (record.loading.of("terrace_tokens_not_worth_loading") > 0) {
     return {"not_worth_loading",

@@ -141,9 +141,7 @@ class TierDemo final : public Demo {
                        !said.departures(0).last();
     check("sank from dram to nvme", fastest_in(where, "nvme") == kDocuments, counted(where));
     check("explain says it was evicted from dram", known,
-          known ? "value " + fixed(said.departures(0).value() * 1e12, 1) + " below price " +
-                      fixed(said.departures(0).price() * 1e12, 1) + " (1e-12)"
-                : "it does not");
+          known ? "and that a slower tier still has a copy" : "it does not");
     return ok_status();
   }
 

@@ -116,6 +116,8 @@ def report(
             f"{name + ', ' + line['question'][:14] + '..':32}{found:>14}"
             f"{line['first_token_s']:>12.2f} s   {line['answer'][:50]!r}"
         )
+    if killed:
+        print("The killed node delivered only a part of what was found. The rest was computed.")
     full = cold["prompt_tokens"] // BLOCK_TOKENS * BLOCK_TOKENS
     checks = {
         "the first engine found nothing": cold["cached_tokens"] == 0,
