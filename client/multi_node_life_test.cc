@@ -79,7 +79,8 @@ TEST_F(NodesLifeTest, timed_a_frozen_node_costs_its_keys_and_the_time_until_the_
   std::fill(memory_.begin(), memory_.end(), kGuard);
   nodes_[2]->set(Fault::none);
   LookupOptions in_order;
-  EXPECT_TRUE(finish(client_->lookup(ns_, keys_of(numbers_on(2, 1)), in_order)).status.ok());
+  const Status answered = finish(client_->lookup(ns_, keys_of(numbers_on(2, 1)), in_order)).status;
+  EXPECT_TRUE(answered.ok()) << answered.to_string();
   EXPECT_TRUE(guarded(0, kMemoryBytes));
 }
 

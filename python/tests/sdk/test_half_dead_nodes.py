@@ -21,6 +21,7 @@ from terrace.local_node import LocalNode
 NODES = 6
 KEPT_MIN = 1 - 2 / NODES
 FILL_BYTES = 60 << 10  # of a block; a node then has room for about 30 conversations
+FILL_CHATS_MAX = 360
 BLOCK_BYTES = 12 << 10  # so the measured conversations hardly displace each other
 DEADLINE = 0.5
 BAD = f"n{NODES - 1}"
@@ -105,7 +106,10 @@ def test_a_half_dead_node_costs_only_its_share(tmp_path, faulty_files, fault, ag
         filler = Engine(fleet, FILL_BYTES, namespace="fill")
         for first in range(0, len(old), 18):
             filler.turn(old[first:][:18] * 2)
-        assert fleet.is_full()
+        while not fleet.is_full():  # the conversations are not spread evenly
+            assert len(old) < FILL_CHATS_MAX
+            old += new_chats(18)
+            filler.turn(old[-18:] * 2)
         engine, recent = Engine(fleet, BLOCK_BYTES, node_patience=0.04), new_chats(36)
         second_turns(engine, recent)
         if age == "joined":
