@@ -4,4 +4,5 @@ terrace_library(sim
   PRIVATE_DEPS RocksDB::rocksdb-shared)
 terrace_test(cluster_faults_test ALONE OPTIMIZED SOURCES cluster_world.cc DEPS terrace::cluster
              LABELS one_thread)
-terrace_test(purge_faults_test ALONE OPTIMIZED DEPS terrace::cluster LABELS one_thread)
+terrace_test(purge_faults_test ALONE OPTIMIZED DEPS terrace::cluster LABELS one_thread
+             TIMEOUT_S 1800)

@@ -103,12 +103,18 @@ class SharedNodesTest : public ::testing::Test {
     ASSERT_TRUE(node.driver->until([&] { return node.metrics().listings.get() >= before + 4; }));
   }
   size_t files_in(const std::string& folder) const {
-    size_t count = 0;
-    if (!std::filesystem::exists(path_ + "/" + folder)) return 0;
-    for (const auto& each : std::filesystem::recursive_directory_iterator(path_ + "/" + folder)) {
-      count += each.is_regular_file() ? 1 : 0;
+    while (std::filesystem::exists(path_ + "/" + folder)) {
+      try {
+        const std::filesystem::recursive_directory_iterator walk(path_ + "/" + folder);
+        size_t count = 0;
+        for (const auto& each : walk) count += each.is_regular_file() ? 1 : 0;
+        return count;
+      } catch (const std::filesystem::filesystem_error& failure) {
+        // A node's sweeper has removed a folder during the walk, so the count begins again.
+        if (failure.code() != std::errc::no_such_file_or_directory) throw;
+      }
     }
-    return count;
+    return 0;
   }
 
   // A call that hangs may use the clock after its test has ended.

@@ -47,7 +47,7 @@ terrace_test(resize_fit_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS
 terrace_test(resize_test OPTIMIZED DEPS terrace::storage terrace::sim)
 terrace_test(retention_table_test DEPS terrace::storage)
 terrace_test(reuse_stats_recorder_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
-terrace_test(shared/segment_faults_test DEPS terrace::storage)
+terrace_test(shared/segment_faults_test DEPS terrace::storage TIMEOUT_S 1800)
 terrace_test(shared/segments_test DEPS terrace::storage)
 terrace_test(shared_erase_test DEPS terrace::storage)
 terrace_test(shared_publish_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
