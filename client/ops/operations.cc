@@ -25,6 +25,17 @@ Status no_session(const NodeSession& session) {
   return error(StatusCode::kUnavailable,
                "node " + session.endpoint() + " does not answer" + (why.empty() ? "" : ": " + why));
 }
+
+/// Replaces the client's namespace id in each entry by the node's. False: the node lacks one.
+template <class Entries>
+bool set_remote_ids(const OpenedNamespaces& namespaces, uint32_t node, Entries* entries) {
+  for (auto& entry : *entries) {
+    const auto remote_id = namespaces.remote_id(NamespaceId{entry.namespace_id()}, node);
+    if (!remote_id.ok()) return false;
+    entry.set_namespace_id(*remote_id);
+  }
+  return true;
+}
 }  // namespace
 
 Operations::Operations(Parts parts)
@@ -137,26 +148,14 @@ void Operations::send_holder_hint(NamespaceId ns, uint32_t node, std::span<const
           [this, ns, node, body]() mutable { send_hint(ns, node, MessageKind::add_hints, &body); });
 }
 
-void Operations::send_prompt_used(uint32_t node, std::vector<NamespaceId> namespaces,
-                                  proto::PromptUsed message) {
-  when_up(node,
-          [this, node, namespaces = std::move(namespaces), message = std::move(message)]() mutable {
-            auto ns = namespaces.begin();
-            for (proto::PromptUsed::Part& part : *message.mutable_parts()) {
-              const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(*ns++, node);
-              if (!remote_id.ok()) return;
-              part.set_namespace_id(*remote_id);
-            }
-            for (proto::PromptUsed::Missed& missed : *message.mutable_missed()) {
-              const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(*ns++, node);
-              if (!remote_id.ok()) {
-                message.clear_missed();  // the node still learns from the prompt
-                break;
-              }
-              missed.set_namespace_id(*remote_id);
-            }
-            links_.send_hint(node, MessageKind::prompt_used, message);
-          });
+void Operations::send_prompt_used(uint32_t node, proto::PromptUsed message) {
+  when_up(node, [this, node, message = std::move(message)]() mutable {
+    if (!set_remote_ids(*parts_.namespaces, node, message.mutable_parts())) return;
+    if (!set_remote_ids(*parts_.namespaces, node, message.mutable_missed())) {
+      message.clear_missed();  // the node still learns from the prompt
+    }
+    links_.send_hint(node, MessageKind::prompt_used, message);
+  });
 }
 
 void Operations::probe(NamespaceId ns, uint32_t node) {

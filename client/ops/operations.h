@@ -66,12 +66,10 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
     body->set_namespace_id(*remote_id);
     links_.send_hint(node, kind, *body);
   }
-  /// These two connect to the node if they must. `namespaces`: of the message's parts, and then of
-  /// its missed objects.
+  /// These two connect to the node if they must. `message` has the client's namespace ids.
   void send_holder_hint(NamespaceId ns, uint32_t node, std::span<const ChunkKey> keys,
                         NodeId holder);
-  void send_prompt_used(uint32_t node, std::vector<NamespaceId> namespaces,
-                        proto::PromptUsed message);
+  void send_prompt_used(uint32_t node, proto::PromptUsed message);
   /// Tells the node of this operation that the bytes of these objects failed their checksums.
   void report_damage(const ClientOp::Head& head, std::span<const ChunkKey> keys);
   /// Makes the node show that it lives. If it does not, it loses its session.

@@ -38,8 +38,8 @@ size_t LookupSearches::hit_tokens() const {
 std::vector<SearchPart> LookupSearches::missed_objects(size_t usable_chunks) {
   std::vector<SearchPart> missed = checkpoints_.missing(hit_tokens());
   std::ranges::move(runs_.missing_behind(usable_chunks), std::back_inserter(missed));
-  // A hit in the hot form needs no cold parts.
-  return options_.form == KvForm::hot ? missed : with_cold_parts(missed, options_.form);
+  if (options_.form == KvForm::hot) return missed;  // such a hit needs no cold parts
+  return with_cold_parts(std::move(missed), options_.form);
 }
 
 /// The run whose checkpoints the next search needs. The first search has those at the end.

@@ -34,12 +34,12 @@ void apply_prefix_rule(const ClusterSearch& search, Completion* out) {
 
 /// Cuts the ends of the parts if the prompt's `names` do not fit into one message.
 void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t names,
-               proto::PromptUsed* message, std::vector<NamespaceId>* namespaces) {
+               proto::PromptUsed* message) {
   const size_t blocks =
       std::clamp<size_t>(lead.keys.size() * kNamesPerPromptMax / names, 1, lead.keys.size());
   for (const SearchPart& part : parts) {
     proto::PromptUsed::Part* const its = message->add_parts();
-    namespaces->push_back(part.ns);
+    its->set_namespace_id(static_cast<uint32_t>(part.ns));
     its->set_trailing(part.trailing);
     its->set_cold(part.cold);
     its->set_tail(part.tail || part.first > 0);  // the node places a tail at the end of the prompt
@@ -52,12 +52,12 @@ void add_names(const SearchPart& lead, std::span<const SearchPart> parts, size_t
 }
 
 /// Each of `objects` has one key.
-void add_missed(std::span<const SearchPart> objects, proto::PromptUsed* message,
-                std::vector<NamespaceId>* namespaces) {
+void add_missed(std::span<const SearchPart> objects, proto::PromptUsed* message) {
   const size_t count = std::min<size_t>(objects.size(), kKeysPerRequestMax);
   for (const SearchPart& object : objects.first(count)) {
-    message->add_missed()->set_key(pack_keys(object.keys));
-    namespaces->push_back(object.ns);
+    proto::PromptUsed::Missed* const missed = message->add_missed();
+    missed->set_namespace_id(static_cast<uint32_t>(object.ns));
+    missed->set_key(pack_keys(object.keys));
   }
 }
 
@@ -257,12 +257,11 @@ class RoutedLookup final : public RoutedOp {
     size_t names = count_keys(checkpoints);
     for (const auto& each : lasting()) names += count_keys(chunk_parts(each->parts()));
     proto::PromptUsed message;
-    std::vector<NamespaceId> namespaces;
     for (const auto& each : lasting()) {
-      add_names(each->parts()[0], chunk_parts(each->parts()), names, &message, &namespaces);
+      add_names(each->parts()[0], chunk_parts(each->parts()), names, &message);
     }
-    add_names(lead, checkpoints, names, &message, &namespaces);
-    add_missed(searches_.missed_objects(chunks.usable), &message, &namespaces);
+    add_names(lead, checkpoints, names, &message);
+    add_missed(searches_.missed_objects(chunks.usable), &message);
     const size_t blocks = message.parts(0).names().size() / kNameBytes;
     const uint32_t run_chunks = searches_.lead_chunks();
     message.set_usable(chunks.usable / run_chunks);
@@ -292,7 +291,7 @@ class RoutedLookup final : public RoutedOp {
     message.mutable_tags()->set_type(options_.type);
     message.mutable_tags()->set_turn(options_.turn);
     message.mutable_tags()->set_session(options_.session);
-    operations().send_prompt_used(slot, std::move(namespaces), std::move(message));
+    operations().send_prompt_used(slot, std::move(message));
   }
 
   const PromptOptions options_;
