@@ -67,9 +67,7 @@ def write_part(out, heading, lines):
         out += ["", *(roff(line) for line in lines if line)]
 
 
-def commands_of(program):
-    """The subcommands that the program's help lists."""
-    help_text = run(pathlib.Path(program).name, program, "--help")
+def commands_of(help_text):
     return [term for heading, lines in parts(help_text) if heading.startswith("Subcommands")
             for term, _ in entries(lines)]
 
@@ -95,8 +93,8 @@ def page_of(program, section, delegated):
     `delegated` maps commands to the other program that runs them. That program is asked directly,
     because an emulated program cannot start another one."""
     name = pathlib.Path(program).name
-    title, usage, rest = re.fullmatch(r"(.+)\n+Usage: (.+)\n((?:.*\n)*)",
-                                      run(name, program, "--help")).groups()
+    help_text = run(name, program, "--help")
+    title, usage, rest = re.fullmatch(r"(.+)\n+Usage: (.+)\n((?:.*\n)*)", help_text).groups()
     version = run(name, program, "--version").strip()
     out = [f'.TH {name.upper()} {section} "" "{version}" "Terrace"', ".SH NAME", roff(title),
            ".SH SYNOPSIS", roff(usage)]
@@ -107,7 +105,7 @@ def page_of(program, section, delegated):
             if remark:
                 out.append(roff(remark[0].upper() + remark[1:-1] + "."))
             write_part(out, heading, lines)
-    commands = commands_of(program)
+    commands = commands_of(help_text)
     if commands:
         out.append(".SH COMMANDS")
     for command in commands:
@@ -117,7 +115,8 @@ def page_of(program, section, delegated):
 
 def main():
     command_line, evaluation, *servers, folder = sys.argv[1:]
-    delegated = dict.fromkeys(commands_of(evaluation), evaluation)
+    evaluation_help = run(pathlib.Path(evaluation).name, evaluation, "--help")
+    delegated = dict.fromkeys(commands_of(evaluation_help), evaluation)
     for program, section in ((command_line, 1), *((server, 8) for server in servers)):
         path = pathlib.Path(folder) / f"man{section}" / f"{pathlib.Path(program).name}.{section}.gz"
         path.parent.mkdir(parents=True, exist_ok=True)
