@@ -126,14 +126,14 @@ class SlowDriveError(AssertionError):
 
 
 @contextlib.contextmanager
-def engine_over_steady_drives(node, hybrid):
+def engine_over_steady_drives(node, hybrid, slow_before=0):
     """A busy machine can stall a drive's writes. The node then gives that drive no objects for
-    10 s, which changes how the prompts are spread."""
+    10 s, which changes how the prompts are spread. `slow_before`: the count before a restart."""
     with engine_of(node, hybrid) as engine:
         try:
             yield engine
         except AssertionError as failure:
-            if metric(node, "device_slow_total") > 0:
+            if slow_before + metric(node, "device_slow_total") > 0:
                 raise SlowDriveError from failure
             raise
 
@@ -187,10 +187,11 @@ def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
                 engine.serve(prompt, durability="nvme")
             assert engine.hits(prompts[:120]) < 0.05
             assert engine.hits(prompts[-160:]) > 0.95
+        slow_before = metric(node, "device_slow_total")
         assert node.stop() == 0
         (folder / "drive0").unlink()
         node.start()
-        with engine_of(node, hybrid) as engine:
+        with engine_over_steady_drives(node, hybrid, slow_before) as engine:
             assert engine.hits(prompts[-160:]) > 0.75
 
 

@@ -10,14 +10,13 @@ import shutil
 import subprocess
 import unittest
 
-from cli_harness import CliCase
+from cli_harness import PROGRAMS, CliCase
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 BUILD = """#!/bin/sh -e
-"{root}/tools/build" "$@" >&2
 shift
 mkdir -p build/release/bin
-for program; do cp "{root}/build/release/bin/$program" build/release/bin; done
+for program; do cp "{programs}/$program" build/release/bin; done
 """
 
 
@@ -47,13 +46,13 @@ class DemoTest(CliCase):
         for name in ("demo", "environment"):
             shutil.copy(ROOT / "tools" / name, tools)
         (tools / "dev").symlink_to(ROOT / "tools/dev")
-        (tools / "build").write_text(BUILD.format(root=ROOT))
+        (tools / "build").write_text(BUILD.format(programs=PROGRAMS))
         (tools / "build").chmod(0o755)
         return tools / "demo"
 
     def test_the_demo_of_a_cluster(self):
         command = [self.script_in_a_new_checkout(), "--cluster", "--json"]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         report = json.loads(done.stdout)
         self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
