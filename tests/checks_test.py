@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+import unittest.mock
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tools"))
@@ -165,6 +166,19 @@ class TableTest(unittest.TestCase):
         missed = "| ratio | **0.5, missed** | at least 0.85 |"
         self.assertEqual(rows, [missed] * len(bench["BENCHMARKS"]))
         self.assertEqual(page.count("| | measured | target |"), len(rows))
+
+    def test_a_study_that_fails_without_naming_a_miss_is_not_published(self):
+        sys.path.insert(0, str(ROOT / "tools"))
+        bench = runpy.run_path(ROOT / "tools/bench-all")
+        page = bench["PAGE"].read_text()
+        done = subprocess.CompletedProcess([], 1, stdout="a target was missed")
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            unittest.mock.patch("subprocess.run", return_value=done),
+            self.assertRaisesRegex(ValueError, "no line of its output begins with MISSED"),
+        ):
+            bench["study"]("node-loss", pathlib.Path(folder), pathlib.Path(folder, "output"))
+        self.assertEqual(bench["PAGE"].read_text(), page)
 
 
 if __name__ == "__main__":

@@ -56,6 +56,9 @@ class Report:
             {"what": what, "value": value, "sense": sense, "limit": limit, "held": held}
         )
 
+    def held(self) -> bool:
+        return all(bar["held"] for bar in self.bars)
+
     def text(self) -> str:
         lines = [f"       {what}: {value:.3g}" for what, value in self.figures.items()]
         for bar in self.bars:
@@ -123,4 +126,4 @@ def run(
         print(f"{parser.prog}: {problem}", file=sys.stderr)
         return 2
     print(json.dumps(asdict(report)) if options.json else report.text())
-    return 0 if options.json or all(bar["held"] for bar in report.bars) else 1
+    return 0 if options.json or report.held() else 1

@@ -19,7 +19,6 @@ import http.client
 import itertools
 import json
 import multiprocessing
-import os
 import pathlib
 import subprocess
 import sys
@@ -27,12 +26,11 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-ROOT = pathlib.Path(__file__).parents[2]
-sys.path.insert(0, str(ROOT / "python"))
-os.environ.setdefault("TERRACE_LIBRARY", str(ROOT / "build/release/libterrace.so"))
+from bench_report import Report
 
-import terrace  # noqa: E402
-from terrace.local_node import LocalNode  # noqa: E402
+# isort: split
+import terrace  # bench_report has put it on the path
+from terrace.local_node import LocalNode
 
 SHARE_MIN = 0.8  # of one node's lead
 FULLEST_MAX = 1.25  # times the mean
@@ -286,7 +284,7 @@ def measure(setup: Setup, trace: Trace, options: argparse.Namespace) -> dict[str
     }
 
 
-def judge(runs: Sequence[dict[str, Any]], nodes: int) -> dict[str, Any]:
+def summary_of(runs: Sequence[dict[str, Any]], nodes: int) -> dict[str, Any]:
     hits = {(run["at_a_time"], run["nodes"], run["policy"]): run["hit_percent"] for run in runs}
     shares = {}
     for count in sorted({run["at_a_time"] for run in runs}):
@@ -294,22 +292,26 @@ def judge(runs: Sequence[dict[str, Any]], nodes: int) -> dict[str, Any]:
         shares[count] = all_ / one if one > 0 else 0.0
     switches = sum(run["guard_switches"] for run in runs)
     fullest = max(run["fullest"] for run in runs)
-    met = min(shares.values()) >= SHARE_MIN and switches == 0 and fullest <= FULLEST_MAX
-    return {"shares": shares, "guard_switches": switches, "fullest": fullest, "targets_met": met}
+    return {"shares": shares, "guard_switches": switches, "fullest": fullest}
 
 
-def print_report(runs: Sequence[dict[str, Any]], verdict: dict[str, Any], nodes: int) -> None:
+def judge(summary: dict[str, Any], nodes: int) -> Report:
+    report = Report()
+    for count, share in summary["shares"].items():
+        what = f"{count} at a time: lead over LRU on {nodes} nodes / that on one node"
+        report.at_least(what, share, SHARE_MIN)
+    report.at_most("switches of a guard to LRU", summary["guard_switches"], 0)
+    report.at_most("fullest node / the mean", summary["fullest"], FULLEST_MAX)
+    return report
+
+
+def print_runs(runs: Sequence[dict[str, Any]]) -> None:
     print("  ".join(name.rjust(7) for name in runs[0]))
     for run in runs:
         cells = {name: f"{v:.2f}" if isinstance(v, float) else str(v) for name, v in run.items()}
         print("  ".join(cell.rjust(max(len(name), 7)) for name, cell in cells.items()))
     print("\nhit_percent: tokens loaded as a prefix; counted_percent: what the nodes' metrics say")
     print("second_half: hit_percent of the later requests, when the guards have more evidence")
-    for count, share in verdict["shares"].items():
-        print(f"{count} at a time: {nodes} nodes keep {share:.2f} of the lead (target {SHARE_MIN})")
-    print(f"guards that switched to LRU: {verdict['guard_switches']} (target 0)")
-    print(f"fullest node: {verdict['fullest']:.2f} times the mean (target {FULLEST_MAX})")
-    print("all targets met" if verdict["targets_met"] else "a target was missed")
 
 
 def parse_options() -> argparse.Namespace:
@@ -351,12 +353,14 @@ def main() -> int:
     except (OSError, ValueError, RuntimeError, subprocess.SubprocessError, terrace.Error) as error:
         print(f"cluster_hits.py: {error}", file=sys.stderr)
         return 2
-    verdict = judge(runs, options.nodes)
+    summary = summary_of(runs, options.nodes)
+    report = judge(summary, options.nodes)
     if options.json:
-        print(json.dumps({"runs": runs} | verdict))
+        print(json.dumps({"runs": runs, **summary, "targets_met": report.held()}))
     else:
-        print_report(runs, verdict, options.nodes)
-    return 0 if verdict["targets_met"] else 1
+        print_runs(runs)
+        print(report.text())
+    return 0 if report.held() else 1
 
 
 if __name__ == "__main__":

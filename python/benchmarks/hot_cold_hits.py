@@ -29,10 +29,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
-from cluster_hits import KEY_BYTES, ROOT, Request, Trace, leading, metrics_of, read_trace
+from bench_report import ROOT, Report
+from cluster_hits import KEY_BYTES, Request, Trace, leading, metrics_of, read_trace
 
 # isort: split
-import terrace  # cluster_hits has put it on the path
+import terrace  # bench_report has put it on the path
 from terrace.local_node import LocalNode
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -229,15 +230,18 @@ def measure(options: argparse.Namespace) -> list[Row]:
         return list(pool.map(run, FORMS))
 
 
-def judge(mode: str, rows: list[Row]) -> bool:
-    """Adds each form's ratio to plain, and its target."""
+def judge(mode: str, rows: list[Row]) -> Report:
+    """Also adds each form's ratio to plain, and its target, to its row."""
     figure, targets = ("hit_percent", HITS_MIN) if mode == "hits" else ("nvme_mb", NVME_BYTES_MAX)
     if rows[0][figure] == 0:
         raise ValueError(f"{figure} is 0 for the form plain, so no form can be compared with it")
     for row in rows:
         row |= {"of_plain": row[figure] / rows[0][figure], "target": targets.get(row["form"], 1.0)}
-    sign = 1 if mode == "hits" else -1
-    return all(sign * (row["of_plain"] - row["target"]) >= 0 for row in rows)
+    report = Report()
+    add_target = report.at_least if mode == "hits" else report.at_most
+    for row in rows[1:]:
+        add_target(f"{row['form']}: {figure} / that of plain", row["of_plain"], row["target"])
+    return report
 
 
 def parse_options() -> argparse.Namespace:
@@ -268,12 +272,12 @@ def main() -> int:
     options = parse_options()
     try:
         rows = measure(options)
-        met = judge(options.mode, rows)
+        report = judge(options.mode, rows)
     except (OSError, ValueError, RuntimeError, subprocess.SubprocessError, terrace.Error) as error:
         print(f"hot_cold_hits.py: {error}", file=sys.stderr)
         return 2
     if options.json:
-        print(json.dumps({"runs": rows, "targets_met": met}))
+        print(json.dumps({"runs": rows, "targets_met": report.held()}))
     else:
         print("  ".join(name.rjust(7) for name in rows[0]))
         for row in rows:
@@ -281,8 +285,8 @@ def main() -> int:
                 name: f"{v:.3f}" if isinstance(v, float) else str(v) for name, v in row.items()
             }
             print("  ".join(cell.rjust(max(len(name), 7)) for name, cell in cells.items()))
-        print("all targets met" if met else "a target was missed")
-    return 0 if met else 1
+        print(report.text())
+    return 0 if report.held() else 1
 
 
 if __name__ == "__main__":

@@ -136,11 +136,15 @@ def _connector() -> str:
     return table(head, rows)
 
 
+def lines_with_misses(report: str) -> list[str]:
+    return list(filter(_MISSED_MARK.search, report.splitlines()))
+
+
 def _missed() -> str:
     """Of all reports, also those that the page does not quote."""
     rows = []
     for name, report in _REPORT.findall(OUTPUT.read_text()):
-        for line in filter(_MISSED_MARK.search, report.splitlines()):
+        for line in lines_with_misses(report):
             if not (found := _MISSED_ROW.fullmatch(line) or _MISSED_LINE.fullmatch(line)):
                 raise ValueError(f"{OUTPUT.name}: {name} has a miss in an unknown form: {line}")
             what, value, target = found.groups()
