@@ -4,7 +4,7 @@
 import pathlib
 import re
 
-from manual import metrics, python_api, results
+from manual import metrics, python_api, results, study_tables
 from manual.pages import GENERATED, Pages, escaped, table
 from manual.programs import Option, Programs
 
@@ -77,7 +77,7 @@ def part(name: str, programs: Programs) -> str | None:
         case ["python"]:
             return python_api.reference()
         case ["results", title]:
-            return results.PARTS[title]()
+            return (results.PARTS | study_tables.PARTS)[title]()
     raise ValueError(f"nothing generates the part {name}")
 
 
