@@ -30,7 +30,7 @@ from terrace.engines.core.coded_store import CodedStore
 from terrace.engines.core.engine_store import Contents, Memory
 from terrace.engines.core.layout import GroupLayout
 from terrace.engines.core.options import read_options
-from terrace.engines.core.runs import RUN_TOKENS, PageNames, blocks_per_run
+from terrace.engines.core.runs import RUN_TOKENS, blocks_per_run
 from terrace.engines.vllm.connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm.connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
 
@@ -170,43 +170,24 @@ class PoolCalls:
 
 
 class HostCalls:
-    """What the HiCache backend does. Its pages are contiguous, in host memory, and it saves one
-    batch at a time. Only its first pool has runs."""
+    """What the HiCache backend does. Its pages are contiguous and in host memory. It stores each
+    page as one object, and saves one batch at a time."""
 
     def __init__(self, store: CodedStore, prompt: Prompt) -> None:
-        self._store, self._run = store, prompt.groups[0].run_blocks
+        self._store = store
         self._places = [(c.data_ptr(), c.shape[0] * c.shape[2]) for c in prompt.caches]
-        (address, size), blocks = self._places[0], prompt.caches[0].shape[1]
-        pool = terrace.Pool([terrace.Plane(address, size, size, blocks, 0)])
-        self._shards = terrace.Shards([terrace.Shard(store.namespace, pool=pool)])
-        if self._run > 1:
-            store.namespace.open_runs(self._run)
 
     def _memory(self, blocks: Blocks) -> list[list[Memory]]:
         address, size = self._places[blocks.group]
         return [[(address + block * size, size)] for block in blocks.ids]
 
-    def _in_runs(self, blocks: Blocks) -> terrace.NamedBlocks | None:
-        if blocks.group or self._run == 1:
-            return None
-        names, runs = PageNames(b"".join(blocks.hashes), 32, b""), len(blocks.ids) // self._run
-        return names.blocks(self._shards, 0, blocks.ids, self._run, b"\1" * runs)
-
     def save(self, blocks: Blocks, _durability: str) -> Callable[[], bool]:
-        if named := self._in_runs(blocks):
-            batch = self._store.save_named(named, None)
-        else:
-            batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
+        batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
         stored = all(batch.wait())
         return lambda: stored
 
     def load(self, prompt: list[Blocks], _tier: str) -> bool:
-        batches = [
-            self._store.load_named(named)
-            if (named := self._in_runs(each))
-            else self._store.load(each.hashes, self._memory(each))
-            for each in prompt
-        ]
+        batches = [self._store.load(each.hashes, self._memory(each)) for each in prompt]
         return all(all(batch.wait()) for batch in batches)
 
     def erase(self, _blocks: Blocks) -> None:
