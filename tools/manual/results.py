@@ -136,6 +136,11 @@ def _connector() -> str:
     return table(head, rows)
 
 
+def reports() -> dict[str, str]:
+    """The text of each report, by the name of its benchmark."""
+    return dict(_REPORT.findall(OUTPUT.read_text()))
+
+
 def lines_with_misses(report: str) -> list[str]:
     return list(filter(_MISSED_MARK.search, report.splitlines()))
 
@@ -143,7 +148,7 @@ def lines_with_misses(report: str) -> list[str]:
 def _missed() -> str:
     """Of all reports, also those that the page does not quote."""
     rows = []
-    for name, report in _REPORT.findall(OUTPUT.read_text()):
+    for name, report in reports().items():
         for line in lines_with_misses(report):
             if not (found := _MISSED_ROW.fullmatch(line) or _MISSED_LINE.fullmatch(line)):
                 raise ValueError(f"{OUTPUT.name}: {name} has a miss in an unknown form: {line}")

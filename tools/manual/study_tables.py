@@ -1,9 +1,10 @@
 """The tables of docs/results.md whose figures come from studies, which print text."""
 
 import re
+import statistics
 
 from manual.pages import rows_below, table
-from manual.results import OUTPUT
+from manual.results import OUTPUT, reports
 
 _POLICIES = {
     "learned": "**Terrace's learned policy**",
@@ -43,7 +44,7 @@ _NUMBER = r" +([\d.]+)"
 
 def _lines(study: str, pattern: str) -> list[tuple[str, ...]]:
     """The groups of each line of the study's output that begins with the pattern."""
-    output = OUTPUT.read_text().partition(f"<!-- {study} -->")[2].partition("<!-- end -->")[0]
+    output = reports()[study]
     if not (lines := [found.groups() for found in re.finditer(f"(?m)^ *{pattern}", output)]):
         raise ValueError(f"{OUTPUT.name}: {study} has no line that begins with {pattern}")
     return lines
@@ -147,7 +148,7 @@ def _compression() -> str:
 
 def _repairs() -> str:
     times = _lines("document-speed", r"(\w+)" + f"{_NUMBER} s" * 3)
-    medians = {method: _rounded(sorted(rounds, key=float)[1]) for method, *rounds in times}
+    medians = {method: f"{statistics.median(map(float, rounds)):.1f}" for method, *rounds in times}
     rows = []
     for method, title in _REPAIRS.items():
         correct, divergence = _line("document-quality", f"{method}{_NUMBER} of 90{_NUMBER}")
