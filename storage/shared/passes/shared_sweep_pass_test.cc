@@ -1,7 +1,8 @@
 // Goal: a pass evicts the oldest copies until the directory is below its capacity. It does not
 // remove copies that are young, were used again, or have another generation. It deletes the
 // leftovers of dead publishers. A sweeper that has lost its lease removes nothing more. A medium
-// that is full gets room, whatever its capacity. Method: real files, and a grace of 0.2 s.
+// that is full gets room, whatever its capacity. Method: real files, whose times the tests set
+// back. The grace is so long that no pause of the machine makes a young file old.
 #include "storage/shared/passes/shared_sweep_pass.h"
 
 #include <gtest/gtest.h>
@@ -23,7 +24,8 @@ namespace terrace {
 namespace {
 
 constexpr uint64_t kSweptBytes = 100'000;
-constexpr Nanos kGrace = milliseconds(200);
+constexpr Nanos kGrace = seconds(600);
+constexpr Nanos kTick = milliseconds(10);  // file systems count time in ticks
 
 class SharedSweepTest : public ::testing::Test {
  protected:
@@ -42,6 +44,11 @@ class SharedSweepTest : public ::testing::Test {
   void pass_time(Nanos time) {
     const Nanos until = clock_.now() + time;
     while (clock_.now() < until) std::this_thread::yield();
+  }
+  void age_files(Nanos time) const {
+    for (const auto& each : std::filesystem::recursive_directory_iterator(path_)) {
+      std::filesystem::last_write_time(each.path(), each.last_write_time() - time);
+    }
   }
   SharedName name(uint64_t n) const {
     SharedName out;
@@ -85,11 +92,11 @@ class SharedSweepTest : public ::testing::Test {
 TEST_F(SharedSweepTest, the_oldest_go_and_what_was_used_stays) {
   for (uint64_t n = 0; n < 20; ++n) {
     publish(n);
-    pass_time(milliseconds(10));  // file systems count time in ticks
+    age_files(kTick);
   }
-  pass_time(kGrace);
+  age_files(kGrace);
   ASSERT_TRUE(medium_->touch(shared_path(name(0))).ok());  // used
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   // Used too recently to be evicted.
   ASSERT_TRUE(medium_->touch(shared_path(name(1))).ok());
   const SweepResult result = run();
@@ -101,7 +108,7 @@ TEST_F(SharedSweepTest, the_oldest_go_and_what_was_used_stays) {
   ASSERT_TRUE(trash_copy(medium_.get(), name(1)).ok());
   ASSERT_TRUE(medium_->touch(shared_aside_path(kSharedTrash, name(1))).ok());
   EXPECT_EQ(run().trash_emptied, 0u);
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   const SweepResult later = run();
   EXPECT_EQ(later.trash_emptied, 1u);
   EXPECT_EQ(later.swept_objects, 0u);
@@ -128,7 +135,6 @@ TEST_F(SharedSweepTest, one_stale_handle_does_not_end_the_pass_but_an_outage_doe
 }
 
 TEST_F(SharedSweepTest, what_is_young_stays_whatever_the_capacity) {
-  options_.grace = seconds(30);
   for (uint64_t n = 0; n < 20; ++n) publish(n);
   EXPECT_EQ(run().swept_objects, 0u);
 }
@@ -137,7 +143,7 @@ TEST_F(SharedSweepTest, only_the_generation_that_was_judged_goes) {
   options_.bytes_max = kSweptBytes;
   publish(0);
   publish(2);
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   SharedName again = name(0);
   again.generation = SharedGeneration::of(1'700'000'009, kSweptBytes);
   std::string bytes(kSweptBytes, 'y');
@@ -153,7 +159,7 @@ TEST_F(SharedSweepTest, a_sweeper_that_lost_its_lease_stops) {
   options_.bytes_max = 1;
   options_.lease = seconds(1);
   for (uint64_t n = 0; n < 200; ++n) publish(n);
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   const auto lease = claim(medium_, kSweeperLease);
   SharedSweep sweep(medium_, options_, *lease, &clock_);
   while (sweep.result().swept_objects == 0) ASSERT_TRUE(sweep.step().ok());
@@ -175,14 +181,12 @@ TEST_F(SharedSweepTest, a_full_medium_gets_room_at_once) {
   options_.bytes_max = kGiB;
   for (uint64_t n = 0; n < 40; ++n) {
     publish(n);
-    pass_time(milliseconds(10));
+    age_files(kTick);
   }
   EXPECT_EQ(run().swept_objects, 0u);
   options_.full = true;
-  options_.grace = seconds(60);
   EXPECT_EQ(run(std::nullopt).swept_objects, 0u) << "all are young";
-  options_.grace = kGrace;
-  pass_time(kGrace);
+  age_files(kGrace);
   EXPECT_EQ(run(std::nullopt).swept_objects, 2u) << "5 % of 40";
   EXPECT_EQ(files_in("trash"), 0u) << "the space is needed now";
   EXPECT_FALSE(there(0));
@@ -197,7 +201,6 @@ TEST_F(SharedSweepTest, a_full_medium_gets_room_at_once) {
 }
 
 TEST_F(SharedSweepTest, segment_files_need_no_grace_and_share_the_capacity_with_object_files) {
-  options_.grace = seconds(60);
   for (uint64_t n = 0; n < 5; ++n) publish(n);
   for (uint64_t n = 0; n < 10; ++n) {
     ASSERT_NE(testing::publish_segment(medium_.get(), {name(0).ns}, 2 * n, 2, 45'000), nullptr);
@@ -248,7 +251,7 @@ TEST_F(SharedSweepTest, a_retired_model_leaves_nothing) {
   EXPECT_TRUE(fs::exists(record)) << "the namespace has files";
   EXPECT_EQ(files_in(erased_folder(index->name.id)), 1u);
   options_.bytes_max = 1;
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   for (int pass = 0; pass < 4; ++pass) run();  // the files, two levels of folders, the record
   for (const char* folder : {kSharedSegments, kSharedObjects, kSharedErased, kSharedOwners}) {
     EXPECT_EQ(files_in(folder), 0u) << folder;
@@ -258,9 +261,8 @@ TEST_F(SharedSweepTest, a_retired_model_leaves_nothing) {
 TEST_F(SharedSweepTest, leftovers_of_the_dead_go) {
   ASSERT_TRUE(medium_->create("tmp/dead.1", "half").ok());
   ASSERT_TRUE(medium_->create("quarantine/q", "evidence").ok());
-  pass_time(kGrace + milliseconds(10));
+  age_files(kGrace + kTick);
   ASSERT_TRUE(medium_->create("tmp/alive.1", "half").ok());
-  options_.lease = milliseconds(50);
   ASSERT_TRUE(claim(medium_, "generate-x").ok());
   run();
   EXPECT_EQ(medium_->open("tmp/dead.1").status().code(), StatusCode::kNotFound);
