@@ -60,16 +60,16 @@ def _rounded(figure: str, decimals: int = 1) -> str:
 
 def _sglang() -> str:
     rows = []
-    for tokens, title in ((1, "1, SGLang's default"), (64, "64")):
-        figures = [
-            _line("sglang-hit", f"pages of {tokens}, {adapter}: {clock}, ms:{_NUMBER}")[0]
-            for adapter in ("linker", "backend")
-            for clock in ("SGLang's threads", "clock")
-        ]
-        rows.append((title, *(_rounded(figure, 0) for figure in figures)))
+    for tokens, pages in ((1, "1, SGLang's default"), (64, "64")):
+        for adapter, title in (("linker", "Linker"), ("backend", "HiCache backend")):
+            figures = [
+                _line("sglang-hit", f"pages of {tokens}, {adapter}: {clock}, ms:{_NUMBER}")[0]
+                for clock in ("SGLang's threads", "all threads", "clock")
+            ]
+            rows.append((pages, title, *(_rounded(figure, 0) for figure in figures)))
     head = (
-        "Tokens of a page", "[Linker](engines/sglang.md): CPU time (ms)", "Duration (ms)",
-        "HiCache backend: CPU time (ms)", "Duration (ms)",
+        "Tokens of a page", "[Adapter](engines/sglang.md)", "CPU time of SGLang's threads (ms)",
+        "CPU time of all threads (ms)", "Duration (ms)",
     )  # fmt: skip
     return table(head, rows)
 
@@ -126,8 +126,8 @@ def _node_loss() -> str:
         ("Each block by its hash", *(_rounded(each, 0) for each in by_hash)),
     ]
     head = (
-        "Placement", "Hits that remain if the worst node dies (%)", "If the average node dies (%)",
-        "After a join (%)", "After a drain (%)",
+        "Placement", "Hits that remain at once if the worst node dies (%)",
+        "If the average node dies (%)", "If a node joins (%)", "If a node drains (%)",
     )  # fmt: skip
     return table(head, rows)
 
