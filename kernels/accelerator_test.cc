@@ -2,6 +2,7 @@
 // GPU, where gpu_check runs the same suite. Method: the suite, with a forked process that opens the
 // slabs; invalid handles.
 #include <gtest/gtest.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -117,7 +118,7 @@ TEST(AcceleratorTest, a_handle_that_names_a_thread_is_refused) {
   ASSERT_TRUE(slab->handle(&handle).ok());
   std::thread([&] {
     constexpr size_t kProcessOffset = 8;
-    const int64_t thread = ::gettid();
+    const int64_t thread = ::syscall(SYS_gettid);
     std::memcpy(handle.bytes.data() + kProcessOffset, &thread, sizeof thread);
     std::unique_ptr<OpenedSlab> opened;
     EXPECT_FALSE(accelerator.open_slab(handle, 4096, &opened).ok());

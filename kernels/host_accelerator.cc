@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -38,7 +39,8 @@ DeviceResult failed(int code, const std::string& what) {
 /// /proc also answers to the id of a thread, with the files of that thread's process.
 bool is_another_process(int64_t id) {
   const auto process = static_cast<pid_t>(id);
-  return process == id && process != ::getpid() && ::tgkill(process, process, 0) == 0;
+  if (process != id || process == ::getpid()) return false;
+  return ::syscall(SYS_tgkill, process, process, 0) == 0;  // glibc 2.28 has no tgkill()
 }
 
 /// A shared mapping; unmapped on destruction.

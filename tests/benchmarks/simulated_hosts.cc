@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -75,7 +76,7 @@ bool is_terrace(void* caller) {
 SharedClock::Loop* register_loop() {
   SharedClock::Loop* const loop = &shared_clock->loops.at(shared_clock->loop_count++);
   loop->process = ::getpid();
-  loop->thread = ::gettid();
+  loop->thread = static_cast<pid_t>(::syscall(SYS_gettid));
   sigset_t signals;
   ::sigemptyset(&signals);
   ::sigaddset(&signals, kWakeSignal);
@@ -169,7 +170,7 @@ void simulation_advance(int64_t now) {
   for (size_t i = 0; i < shared_clock->loop_count; ++i) {
     SharedClock::Loop& loop = shared_clock->loops.at(i);
     const int64_t due = loop.due;
-    if (due != 0 && due <= now) ::tgkill(loop.process, loop.thread, kWakeSignal);
+    if (due != 0 && due <= now) ::syscall(SYS_tgkill, loop.process, loop.thread, kWakeSignal);
   }
 }
 
