@@ -31,6 +31,10 @@ from terrace.rag.ingest import Ingest
 from terrace.rag.server import RequestError, Server, ServerError
 
 FULL = "full prefill"
+REMARKS = {
+    "cacheclip": "cacheclip also runs --auxiliary-model, which should be smaller than --model.",
+    "kvlink": "kvlink needs a model with the fine-tuning of its paper.",
+}
 EXAMPLES = """examples:
   tools/demo --rag
   tools/demo --rag --model HuggingFaceTB/SmolLM2-360M-Instruct --worlds 10 --methods query epic
@@ -130,6 +134,10 @@ def print_table(figures: dict[str, dict[str, float]]) -> None:
     print(
         "Each fact has two look-alikes in other documents, so a guess is right one time in three."
     )
+    print("A few questions cannot rank the methods. docs/results.md has a larger sample.")
+    for name, remark in REMARKS.items():
+        if name in figures:
+            print(remark)
 
 
 def plot(figures: dict[str, dict[str, float]], path: pathlib.Path) -> None:
@@ -177,7 +185,7 @@ def main() -> int:
     if "cacheclip" in options.methods:
         connector["auxiliary_model"] = options.auxiliary_model
     os.environ["no_proxy"] = f"127.0.0.1,{os.environ.get('no_proxy', '')}"
-    print(f"starting a node, and vLLM with {options.model}", file=sys.stderr)
+    print(f"starting a node, and vLLM with {options.model} (minutes on a CPU)", file=sys.stderr)
     with contextlib.ExitStack() as stack:
         node = stack.enter_context(LocalNode("--dram-bytes", "4GiB"))
         vllm = stack.enter_context(VllmServer(options.model, 2048, node.endpoint, connector))
