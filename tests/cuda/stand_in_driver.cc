@@ -14,6 +14,10 @@
 #include "tests/cuda/stand_in_memory.h"
 #include "tests/cuda/thread_block.h"
 
+#ifndef MADV_POPULATE_WRITE
+#define MADV_POPULATE_WRITE 23
+#endif
+
 namespace terrace::stand_in {
 namespace {
 

@@ -18,6 +18,10 @@
 #include "base/check.h"
 #include "transport/rdma/verbs.h"
 
+#ifndef MADV_POPULATE_READ
+#define MADV_POPULATE_READ 22
+#endif
+
 namespace terrace::simulated_cards {
 namespace {
 
