@@ -14,7 +14,8 @@ terrace_test(cli_units_test DEPS terrace::admin_parts LABELS one_thread)
 
 # What `terrace` and `terrace-evaluation` share: global options, parsing, the connection to nodes.
 terrace_library(cli_program
-  COLD_SOURCES command.cc connection.cc global_options.cc node_round.cc options.cc objects/files.cc
+  COLD_SOURCES command.cc connection.cc global_options.cc help_text.cc node_round.cc options.cc
+               objects/files.cc
   DEPS terrace::cli_parts terrace::client terrace::controller_messages terrace::proto
   PRIVATE_DEPS CLI11::CLI11 terrace::library_logs)
 

@@ -12,10 +12,10 @@
 #include "base/text/nearest.h"
 #include "base/text/printable.h"
 #include "base/text/quantity.h"
+#include "tools/cli/help_text.h"
 
 namespace terrace {
 namespace {
-constexpr size_t kHelpColumn = 36;
 constexpr char kUsualGroup[] = "Subcommands";
 
 template <class Value>
@@ -258,11 +258,12 @@ CommandLine::CommandLine(const std::string& help, const std::string& version)
     : app_(std::make_unique<CLI::App>(help)) {
   app_->set_version_flag("--version", version);
   app_->fallthrough();
-  app_->get_formatter()->column_width(kHelpColumn);
+  app_->formatter_fn([](const CLI::App* command, const std::string& name, CLI::AppFormatMode) {
+    return help_text(*command, name);
+  });
   app_->group(kUsualGroup);
 #if CLI11_VERSION_MAJOR * 100 + CLI11_VERSION_MINOR >= 206
-  // These releases would break the lines of examples, and name a missing option before a wrong one.
-  app_->get_formatter()->enable_footer_formatting(false);
+  // These releases would name a missing option before a wrong one.
   app_->option_defaults()->callback_priority(CLI::CallbackPriority::PreRequirementsCheck);
 #endif
 }
