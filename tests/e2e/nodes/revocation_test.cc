@@ -16,7 +16,7 @@ using Revocation = OverEachPath;
 
 TEST_P(Revocation, a_removed_token_reads_and_stores_nothing_after_ten_seconds) {
   const bool maps = GetParam() == DataPath::shm;
-  if (maps && ::geteuid() != 0) GTEST_SKIP() << "shared memory needs a node of another user";
+  if (maps && ::geteuid() != 0) GTEST_SKIP() << "needs root, to run the node as another user";
   const ScratchDirectory scratch;
   ASSERT_EQ(::chmod(scratch.path().c_str(), 0755), 0);
   const std::string file = scratch.path() + "/node.toml";
