@@ -11,6 +11,7 @@ namespace terrace::e2e {
 namespace {
 constexpr uint64_t kSmallObjectBytes = 300'000;
 constexpr int kObjects = 40;
+constexpr int kAttemptsMax = 5;
 
 class Devices : public ::testing::Test {
  protected:
@@ -20,6 +21,24 @@ class Devices : public ::testing::Test {
             "--nvme-bytes",     "64MiB",
             "--dram-bytes",     "32MiB",
             "--scrub-period-s", "0"};
+  }
+  /// Kills the node afterwards. A busy machine can stall a file's writes, and the node then gives
+  /// that file no objects. So it begins again if the node has counted a slow device.
+  void store_objects() {
+    for (int attempt = 1;; ++attempt) {
+      NodeProcess node(flags());
+      TestClient client(node.endpoint());
+      for (int i = 0; i < kObjects; ++i) {
+        const StatusCode stored =
+            client.put(std::to_string(i), kSmallObjectBytes, Durability::nvme);
+        ASSERT_EQ(stored, StatusCode::kOk) << i;
+      }
+      const bool was_slow = node.metric("terrace_storage_device_slow_total") > 0;
+      node.kill();
+      if (!was_slow || attempt == kAttemptsMax) return;
+      std::filesystem::remove_all(scratch_.path());
+      std::filesystem::create_directory(scratch_.path());
+    }
   }
   int found(TestClient* client) {
     int count = 0;
@@ -34,15 +53,7 @@ class Devices : public ::testing::Test {
 };
 
 TEST_F(Devices, one_of_two_files_goes_and_comes_back) {
-  {
-    NodeProcess node(flags());
-    TestClient client(node.endpoint());
-    for (int i = 0; i < kObjects; ++i) {
-      ASSERT_EQ(client.put(std::to_string(i), kSmallObjectBytes, Durability::nvme), StatusCode::kOk)
-          << i;
-    }
-    node.kill();
-  }
+  ASSERT_NO_FATAL_FAILURE(store_objects());
   {
     NodeProcess node(flags());
     TestClient client(node.endpoint());
