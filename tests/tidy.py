@@ -49,7 +49,7 @@ ONLY_IN = {
     "hnswlib/": r"(server/index/store/graph_index|tests/vectors/library_alone)\.cc",
     "zstd.h": r"tools/trace/.*",
     "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/evaluation/reference_engine/.*)",
-    "CLI/": r"tools/cli/options\.cc",
+    "CLI/": r"tools/cli/(options|help_text)\.cc",
     "nlohmann/": r"tools/(cli/(json|local_node|fleet/locate_query|objects/purge_names|try/json_fields)\.cc|"
                  r"trace/(json|session)_format\.cc|"
                  r"evaluation/(bench/math\.cc|reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
