@@ -4,5 +4,6 @@ terrace_library(sim
   PRIVATE_DEPS RocksDB::rocksdb-shared)
 terrace_test(cluster_faults_test ALONE OPTIMIZED SOURCES cluster_world.cc DEPS terrace::cluster
              LABELS one_thread)
+# Under ASan a seed takes about a second, and a long run has 2,000.
 terrace_test(purge_faults_test ALONE OPTIMIZED DEPS terrace::cluster LABELS one_thread
-             TIMEOUT_S 1800)
+             TIMEOUT_S 5400)
