@@ -15,16 +15,6 @@
 #include "base/limits.h"
 #include "base/system/machine_memory.h"
 
-#ifndef F_SEAL_FUTURE_WRITE
-#define F_SEAL_FUTURE_WRITE 0x10
-#endif
-#ifndef MADV_POPULATE_WRITE
-#define MADV_POPULATE_WRITE 23
-#endif
-#ifndef MADV_COLLAPSE
-#define MADV_COLLAPSE 25
-#endif
-
 namespace terrace {
 namespace {
 /// The last one also forbids holes.

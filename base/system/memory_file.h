@@ -1,11 +1,28 @@
 // Memory files: memory with a descriptor, which other processes can map. Thread-safe.
 #pragma once
+#include <fcntl.h>
+#include <sys/mman.h>
+
 #include <cstddef>
 #include <cstdint>
 #include <span>
 
 #include "base/status.h"
 #include "base/system/handle.h"
+
+// The build with conda-forge's packages has the headers of Linux 4.18, which lack these.
+#ifndef F_SEAL_FUTURE_WRITE
+#define F_SEAL_FUTURE_WRITE 0x0010
+#endif
+#ifndef MADV_POPULATE_READ
+#define MADV_POPULATE_READ 22
+#endif
+#ifndef MADV_POPULATE_WRITE
+#define MADV_POPULATE_WRITE 23
+#endif
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25
+#endif
 
 namespace terrace {
 

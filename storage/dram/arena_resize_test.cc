@@ -13,12 +13,9 @@
 #include <vector>
 
 #include "base/limits.h"
+#include "base/system/memory_file.h"
 #include "storage/dram/arena.h"
 #include "storage/dram/slab.h"
-
-#ifndef MADV_POPULATE_WRITE
-#define MADV_POPULATE_WRITE 23
-#endif
 
 namespace terrace {
 namespace {

@@ -19,10 +19,6 @@
 #include "base/system/memory_file.h"
 #include "base/system/prng.h"
 
-#ifndef MADV_POPULATE_WRITE
-#define MADV_POPULATE_WRITE 23
-#endif
-
 namespace terrace {
 namespace {
 constexpr uint64_t kPopulateStep = 16 * kMiB;  // between checks of the stop flag

@@ -8,11 +8,8 @@
 #include <optional>
 #include <utility>
 
+#include "base/system/memory_file.h"
 #include "storage/allocator/extent_map.h"
-
-#ifndef F_SEAL_FUTURE_WRITE
-#define F_SEAL_FUTURE_WRITE 0x0010
-#endif
 
 namespace terrace {
 namespace {

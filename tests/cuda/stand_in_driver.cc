@@ -9,14 +9,11 @@
 #include <sstream>
 #include <thread>
 
+#include "base/system/memory_file.h"
 #include "kernels/engine/late_stream.h"
 #include "tests/cuda/stand_in.h"
 #include "tests/cuda/stand_in_memory.h"
 #include "tests/cuda/thread_block.h"
-
-#ifndef MADV_POPULATE_WRITE
-#define MADV_POPULATE_WRITE 23
-#endif
 
 namespace terrace::stand_in {
 namespace {

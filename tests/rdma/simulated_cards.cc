@@ -16,11 +16,8 @@
 #include <vector>
 
 #include "base/check.h"
+#include "base/system/memory_file.h"
 #include "transport/rdma/verbs.h"
-
-#ifndef MADV_POPULATE_READ
-#define MADV_POPULATE_READ 22
-#endif
 
 namespace terrace::simulated_cards {
 namespace {
