@@ -66,6 +66,9 @@ BANNED = {
     r"\b(FIXME|XXX|TODO)\b": "an issue, or the work itself",
     r"\bco_await\b|\bco_return\b": "an Op: GCC 12 miscompiles coroutines",
 }
+# The build with conda-forge's packages has glibc 2.28, and only a long check makes that build.
+NEWER_THAN_OUR_GLIBC = re.compile(
+    r"(?<![\w.>])(tgkill|gettid|getcpu|getdents64|close_range|epoll_pwait2|execveat|pidfd_\w+|process_madvise)\(")
 # (file, replacement) of a banned call that the file needs -> the reason
 EXCEPT = {
     ("base/crc32c/choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
@@ -133,9 +136,11 @@ def problems_of(root, path, built):
                 if found[1].startswith(header) and not re.fullmatch(home, name):
                     if not path.stem.endswith("_test"):
                         yield f"{where}: {header} belongs in {home}"
+        code = line.split("//")[0]
+        if found := NEWER_THAN_OUR_GLIBC.search(code):
+            yield f"{where}: glibc 2.28 has no {found[1]}(); use syscall()"
         if room == "tests" or path.stem.endswith(("_test", "_bench")):
             continue
-        code = line.split("//")[0]
         for pattern, instead in BANNED.items():
             if re.search(pattern, code) and (name, instead) not in EXCEPT:
                 yield f"{where}: banned; use {instead}"

@@ -11,6 +11,7 @@ CASES = {
     "server/controller/c.cc": ("// c\n#include \"server/node/node.h\"\n", "server/controller/ may not include"),
     "base/c.cc": ("// c\n#include <rocksdb/db.h>\n", "rocksdb/ belongs in"),
     "base/d.cc": ("// d\nint x = rand();\n", "banned; use terrace::Prng"),
+    "tests/e.cc": ("// e\nint x = ::gettid();\n", "glibc 2.28 has no gettid()"),
     "base/f.cc": ("// f\nvoid f() {\n" + "  g();\n" * 80 + "}\n", "function of 82 lines"),
     "base/g_test.cc": ("// g\n", "in no CMakeLists.txt"),
     "base/h.h": ("// h\n", "no #pragma once"),
