@@ -123,6 +123,16 @@ void NvmeTier::look_for_slow() {
   }
 }
 
+bool NvmeTier::resume_slow_devices() {
+  bool resumed = false;
+  for (const auto& unit : units_) {
+    if (health_of(*unit) != DeviceHealth::slow) continue;
+    unit->rests_until = Nanos(0);
+    resumed = true;
+  }
+  return resumed;
+}
+
 std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexes& avoid) {
   look_for_slow();
   std::optional<double> median;

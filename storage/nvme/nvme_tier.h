@@ -49,6 +49,8 @@ class NvmeTier {
   /// full tier prefers the device that has got the fewest writes for its size.
   std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
   bool has_several_devices() const { return units_.size() > 1; }
+  /// Lets the slow devices take new objects again, before their time. False if no device is slow.
+  bool resume_slow_devices();
   /// Space for several objects on one device, contiguous if possible. Empty if there is none.
   /// `device`: only there.
   NvmeSpaces allocate_together(std::span<const uint64_t> sizes, std::optional<uint16_t> device);

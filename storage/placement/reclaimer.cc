@@ -204,7 +204,8 @@ bool Reclaimer::step_nvme() {
   }
   if (wanted == 0) return need < below_mark && won > 0;
   if (won > 0 || leaving.bytes > 0) return false;
-  store_.nvme_writer->give_up_first();
+  // A write to a slow device is better than a refusal.
+  if (!store_.nvme->resume_slow_devices()) store_.nvme_writer->give_up_first();
   nvme_goal_ = 0;
   return store_.nvme_writer->wanted_bytes() > 0;
 }

@@ -28,6 +28,7 @@ terrace_test(namespace_quota_test DEPS terrace::storage terrace::sim LABELS unin
 terrace_test(no_room_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(nvme_budget_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(nvme_devices_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
+terrace_test(devices/slow_device_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(devices/stalled_device_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(devices/spare_copies_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(object_admin_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
