@@ -32,7 +32,7 @@ from terrace.rag.server import RequestError, Server, ServerError
 
 FULL = "full prefill"
 REMARKS = {
-    "cacheclip": "cacheclip also runs an auxiliary model, by default as large as the main one.",
+    "cacheclip": "cacheclip also runs an auxiliary model, and its time includes that model.",
     "kvlink": "kvlink needs a model with the fine-tuning of its paper.",
 }
 EXAMPLES = """examples:
