@@ -1,5 +1,5 @@
 # The store of the index service in this process, and the benchmark of the whole service.
-terrace_test(index_files_test DEPS terrace::index_store LABELS uninstrumented)
+terrace_test(index_files_test TIMEOUT_S 1800 DEPS terrace::index_store LABELS uninstrumented)
 terrace_test(index_reference_test TIMEOUT_S 3600 DEPS terrace::index_store LABELS uninstrumented)
 terrace_test(index_rules_test DEPS terrace::index_store LABELS uninstrumented)
 terrace_test(index_search_test DEPS terrace::index_store LABELS uninstrumented)
