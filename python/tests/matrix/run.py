@@ -21,6 +21,7 @@ from vllm_checks import without_jumps
 from vllm_reuse import joined, random_tokens
 
 from matrix import plan, witness
+from matrix.admission import Admissions
 from matrix.engine import MatrixEngine, draft_from, dtype_and_slack
 from matrix.faults import Saboteur
 from matrix.plan import PREFIX_TOKENS, SIDE_MODES
@@ -80,12 +81,11 @@ def check_admission(engine, seed, answers):
     for prompt in plan.burst(seed):
         until_stored(engine, prompt, STORED_TOKENS)
     loaded = engine.counters()["blocks_loaded"]
+    engine.forget()  # so that the burst's requests are the first to get a number
+    admissions = Admissions(engine.scheduler)
     order, blocks = admission_of(engine, seed)
     assert engine.counters()["blocks_loaded"] > loaded
-    # A miss passes the hits that still load. Stored prompts have the even numbers.
-    orders = order, answers[ADMISSION][0]
-    ours, theirs = (sorted(each, key=lambda number: number % 2) for each in orders)
-    assert ours == theirs, f"the first tokens came in the order {order}"
+    admissions.check(order, answers[ADMISSION][0])
     assert blocks <= answers[ADMISSION][1], f"{blocks} blocks, not {answers[ADMISSION][1]}"
 
 
