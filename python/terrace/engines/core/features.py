@@ -13,6 +13,7 @@ import inspect
 import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from types import FunctionType
 from typing import Any
 
 from terrace.engines.core.warnings import with_cure
@@ -121,12 +122,25 @@ def _resolves(path: str, roots: Mapping[str, Any]) -> bool:
 def _has(owner: Any, name: str) -> bool:
     if hasattr(owner, name):
         return True
-    for kind in owner.__mro__[:-1] if inspect.isclass(owner) else ():
-        if name in inspect.get_annotations(kind):
-            return True
-        if inspect.isfunction(start := vars(kind).get("__init__")) and any(
-            (each.opname, each.argval) == ("STORE_ATTR", name)
-            for each in dis.get_instructions(start)
-        ):
-            return True
-    return False
+    if not inspect.isclass(owner):
+        return False
+    if any(name in inspect.get_annotations(kind) for kind in owner.__mro__):
+        return True
+    return any(_assigns(method, name) for method in _constructing_methods(owner))
+
+
+def _constructing_methods(owner: type) -> Iterator[FunctionType]:
+    """The constructors of the class and its bases, and all their methods that these may call."""
+    names = ["__init__"]
+    for name in names:
+        for kind in owner.__mro__:
+            if inspect.isfunction(method := vars(kind).get(name)):
+                yield method
+                names += [each for each in method.__code__.co_names if each not in names]
+
+
+def _assigns(method: FunctionType, name: str) -> bool:
+    if name not in method.__code__.co_names:  # much quicker than reading the instructions
+        return False
+    instructions = dis.get_instructions(method)
+    return any((each.opname, each.argval) == ("STORE_ATTR", name) for each in instructions)

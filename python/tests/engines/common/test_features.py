@@ -14,10 +14,21 @@ from terrace.engines.core.features import CACHE, Features
 class Declared:
     field: int
 
+    def start_again(self):
+        self.of_helper = 0
+        self.begin()
+
+    def never_called(self):
+        self.of_other_method = 0
+
 
 class Assigned(Declared):
     def __init__(self):
         self.own = self.only_read
+        self.begin()
+
+    def begin(self):
+        self.start_again()
 
 
 @pytest.mark.parametrize(
@@ -27,7 +38,7 @@ class Assigned(Declared):
         ("root.unset.name", True), ("of_another_process.name", True),
         ("root.other|root.inner", True), ("kind.field", True), ("kind.own", True),
         ("kind.only_read", False), ("os.path:join", True), ("os.path:other", False),
-        ("no.such.module:name", False),
+        ("no.such.module:name", False), ("kind.of_helper", True), ("kind.of_other_method", False),
     ],
 )  # fmt: skip
 def test_a_missing_name_turns_off_its_feature(need, there):
