@@ -247,9 +247,23 @@ def test_an_engine_with_state_outside_its_pools_is_refused():
     config = types.SimpleNamespace(architectures=["Step5ForCausalLM"])
     with pytest.raises(Refusal, match="Step5"):
         hidden_state.check_model(get_context().server_args, config)
+
+
+@pytest.mark.parametrize(
+    ("option", "value"),
+    [
+        ("speculative_algorithm", "DFLASH"),
+        ("enable_megakernel", True),
+        ("enable_amd_monokernel", True),
+        ("model_forward_backend", "mono"),
+    ],
+)
+def test_an_engine_with_an_unknown_draft_or_a_megakernel_is_refused(option, value):
+    if not hasattr(get_context().server_args, option):
+        pytest.skip(f"this release has no option {option}")
     with (
-        get_context().override_server_args(speculative_algorithm="DFLASH"),
-        pytest.raises(Refusal, match="DFLASH"),
+        get_context().override_server_args(**{option: value}),
+        pytest.raises(Refusal, match=f"{option} = {value}"),
     ):
         hidden_state.check_engine(get_context().server_args)
 

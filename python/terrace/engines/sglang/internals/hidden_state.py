@@ -13,6 +13,8 @@ from terrace.engines.core.features import Refusal
 from terrace.engines.sglang.internals import identity
 
 _KNOWN_DRAFTS = (None, "EAGLE", "EAGLE3", "NGRAM")
+# The ends of the names of the options for diffusion models and for megakernels.
+_REFUSED_OPTIONS = ("dllm_algorithm", "_megakernel", "_monokernel", "model_forward_backend")
 
 
 class _WithHiCache:
@@ -31,7 +33,7 @@ def check_engine(server_args: Any) -> None:
     """Call it while SGLang attaches the linker. Raises Refusal."""
     for name, value in identity.all_options().items():
         is_other_draft = name == "speculative_algorithm" and value not in _KNOWN_DRAFTS
-        if is_other_draft or (value and name.endswith(("dllm_algorithm", "_megakernel"))):
+        if is_other_draft or (value and name.endswith(_REFUSED_OPTIONS)):
             raise Refusal(f"the linker does not support {name} = {value}")
     if (scheduler := find_in_callers("self", "tp_worker", "model_config")) is not None:
         check_model(server_args, scheduler.model_config.hf_config)
