@@ -14,7 +14,7 @@ from terrace.client import Client, version
 from terrace.errors import Error
 
 # engine -> the releases that were tested, first and last
-ENGINES = {"vllm": ("0.30", "0.36"), "lmcache": ("0.5.6", "0.5.7"), "sglang": ("0.5.23", "1.0.1")}
+ENGINES = {"vllm": ("0.30", "0.36"), "lmcache": ("0.5.6", "0.5.7"), "sglang": ("0.5.23", "1.0.2")}
 EXAMPLES = """examples:
   python -m terrace doctor
   TERRACE_ENDPOINTS=10.0.0.1:7410 python -m terrace doctor --json

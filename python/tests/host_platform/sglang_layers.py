@@ -92,7 +92,7 @@ class _TorchWithoutPinning:
 
 
 def install():
-    from sglang.srt.arg_groups import mamba_hook
+    from sglang.srt.arg_groups import mamba_hook, platform_hook
     from sglang.srt.layers.attention import hybrid_linear_attn_backend
     from sglang.srt.layers.attention.linear import gdn_backend
     from sglang.srt.layers.attention.linear.kernels.gdn_triton import TritonGDNKernel
@@ -122,3 +122,4 @@ def install():
     absorbed = deepseek_v2.AttnForwardMethod.MLA
     deepseek_v2.DeepseekV2AttentionMLA.dispatch_attn_forward_method = lambda *_: absorbed
     mamba_hook._platform_supports_mamba_cache_extra_buffer = lambda: True  # as on a GPU
+    platform_hook.is_host_cpu_arm64 = lambda: True  # on x86, 1.0.2 would choose kernels for AMX

@@ -283,7 +283,7 @@ def test_a_loading_request_of_high_priority_preempts_only_once(node):
 
 @in_engine
 def test_a_waiting_turn_of_a_streaming_session_makes_no_flush_fail(node):
-    engine = Engine(node.endpoint, max_running_requests=2)
+    engine = Engine(node.endpoint, pp_max_micro_batch_size=1)  # one request runs at a time
     engine.send(
         io_struct.OpenSessionReqInput(capacity_of_str_len=9999, session_id="s", streaming=True)
     )
@@ -299,6 +299,28 @@ def test_a_waiting_turn_of_a_streaming_session_makes_no_flush_fail(node):
     engine.send(io_struct.FlushCacheReqInput())
     engine.step()
     assert engine.replies[-1].success
+
+
+@pytest.mark.skipif(
+    not hasattr(io_struct.OpenSessionReqInput, "attention_eviction"), reason="since SGLang 1.0.2"
+)
+@in_engine
+def test_a_session_that_never_uses_the_tree_waits_for_no_load(node):
+    engine = Engine(node.endpoint, "gdn", disable_overlap_schedule=True)
+    stored = tokens(0, 1024)
+    engine.store(stored)
+    engine.sglang.session_controller.attention_eviction_supported = True  # as with MRoPE
+    engine.send(
+        io_struct.OpenSessionReqInput(
+            capacity_of_str_len=99999, session_id="s", streaming=True, attention_eviction=True
+        )
+    )
+    prompt = [*stored, 6]
+    session = io_struct.SessionParams(id="s", mrope_positions=[list(range(len(prompt)))] * 3)
+    turn = engine.add(prompt, 1, session_params=session)
+    engine.until(lambda: turn.end or turn.name in engine.begun)
+    assert turn.name in engine.begun, turn.end
+    assert not engine.counted["lookups"]
 
 
 @in_engine

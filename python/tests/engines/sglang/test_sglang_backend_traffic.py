@@ -5,6 +5,7 @@ from sglang_engine import Engine, hicache, write_model  # before sglang
 # isort: split
 
 import pytest
+import sglang
 from deadlines import PATIENT
 from matrix.processes import in_own_process
 from support.metrics import scrape
@@ -70,7 +71,10 @@ def test_a_setting_that_misses_gets_a_warning(folder, alone, own_node, capfd, *,
     in_own_process(converse, folder, options)
     (_, answer), *_ = in_own_process(converse, folder, options | {option: value})
     assert answer.equals(alone[0])
-    assert answer.cached == len(SYSTEM)
+    if value == "write_back" and sglang.__version__ not in ("0.5.23", "1.0.1"):
+        assert answer.cached == (len(SYSTEM) + TURN_TOKENS) // 64 * 64  # it only stores late
+    else:
+        assert answer.cached == len(SYSTEM)
     assert f"Terrace: with --{option.replace('_', '-')} {value}," in capfd.readouterr().err
 
 

@@ -298,6 +298,9 @@ def test_options_and_weights_in_effect_separate_engines(own_node, tmp_path):
     assert hits(port=4711, random_seed=5) == hits(**with_adapter) == len(TOKENS)
     assert hits(kv_cache_dtype="fp8_e5m2") == 0
     assert hits(json_model_override_args='{"rope_theta": 5}') == 0
+    if hasattr(get_context().server_args, "hicache_mamba_dtype"):  # since 1.0.2
+        assert hits(hicache_mamba_dtype="int8") == 0
+        assert hits(speculative_token_map_record_path="/a", mm_decode_slots=3) == len(TOKENS)
     ignoring = {"ours": {"ignore_options": ["--context-length"]}}
     assert hits(store=True, **ignoring) == hits(context_length=99, **ignoring) == len(TOKENS)
     assert hits(context_length=99) == 0

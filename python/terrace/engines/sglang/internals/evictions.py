@@ -31,7 +31,7 @@ class Evictions:
 
     def __init__(self, cache: Any) -> None:
         """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
-        self._scheduler = find_scheduler("tp_worker", "draft_worker")
+        self._scheduler = find_scheduler("tp_worker", "process_batch_result")
         self._cache = cache
         self._stops_at: Callable[[Leaf], bool] | None = None
         self._is_watched = False

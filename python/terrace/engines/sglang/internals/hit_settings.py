@@ -21,7 +21,7 @@ def settings_that_miss() -> Iterator[str]:
     if write_policy in _STORED_WHEN:
         yield (
             f"with --hicache-write-policy {write_policy}, SGLang stores a page only when "
-            f"{_STORED_WHEN[write_policy]}. With a host cache, it also finds nothing behind a "
+            f"{_STORED_WHEN[write_policy]}. With a host cache, it may also find nothing behind a "
             "prefix that only the GPU has, such as a system prompt. Use write_through"
         )
     tree = getattr(RunningEngine().scheduler, "tree_cache", None)

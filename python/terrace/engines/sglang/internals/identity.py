@@ -17,10 +17,12 @@ from terrace.engines.sglang.internals.running import RunningEngine
 _IGNORED_GROUPS = (
     "serving", "observability", "schedule", "memory", "disagg", "device", "parallel", "exec.graph",
 )  # fmt: skip
+_COUNTED = ("hicache_mamba_dtype",)  # of those groups; it rounds the states that HiCache stores
 _IGNORED = """
     model_path *draft_model_path *revision download_dir lora_paths max_lo* watermark_*
     weight_loader_* remote_instance_* *_port weight_cache_* *_device allowed_media_domains
-    *_worker_num
+    *_worker_num *_record_path mm_feature_shm_budget_mb mm_decode_slots
+    mm_preprocess_cache_admission
 """
 _FILE_LOADERS = ("auto", "pt", "safetensors", "fastsafetensors", "mistral")
 _LOADERS_WITHOUT_FILES = ("dummy", "remote_instance")
@@ -49,7 +51,7 @@ def _options() -> dict[str, Any]:
     return {
         name: value
         for name, value in options.items()
-        if name in groups and groups[name] not in _IGNORED_GROUPS
+        if name in _COUNTED or (name in groups and groups[name] not in _IGNORED_GROUPS)
     }
 
 

@@ -9,8 +9,8 @@ import sglang
 from terrace.engines.core.features import CACHE, Features, behind
 from terrace.engines.core.releases import Release
 
-# tools/check-engines runs the newest one, and tools/check-long the oldest.
-_TESTED_VERSIONS = ("0.5.23", "1.0.1")
+# tools/check-engines runs the newest one, and tools/check-long the others.
+_TESTED_VERSIONS = ("0.5.23", "1.0.1", "1.0.2")
 
 CODED = "hot and cold parts"
 SAMPLES = "the check of the weights' contents"
@@ -92,7 +92,12 @@ _OF_QUEUE = (
         managers.schedule_batch:ScheduleBatch.extend_lens
         managers.schedule_batch:ScheduleBatch.prefix_lens
         managers.scheduler_components.pool_stats_observer:PoolStats.mamba_available_size
-        managers.scheduler_components.prefill_admission:CLIP_MAX_NEW_TOKENS""",
+        mem_cache.common:storage_prefetch_end environ:envs.SGLANG_CLIP_MAX_NEW_TOKENS_ESTIMATION""",
+    )
+    + behind(
+        "sglang.srt.managers.scheduler_components.",
+        "decode_token_estimator:DecodeTokenEstimator.new_token_ratio"
+        "|new_token_ratio_tracker:NewTokenRatioTracker.current",
     )
     + behind(
         "sglang.srt.managers.req:Req.",

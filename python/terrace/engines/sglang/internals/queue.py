@@ -7,6 +7,7 @@ lets the linker choose those moments. All ranks see the same queue, tree and mem
 from __future__ import annotations
 
 import functools
+import inspect
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -36,12 +37,16 @@ class Queue:
 
     def __init__(self, cache: Any) -> None:
         """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
-        self._scheduler = find_scheduler("tp_worker", "draft_worker")
+        from sglang.srt.environ import envs
+
+        self._scheduler = find_scheduler("tp_worker", "process_batch_result")
         if missing := needs.missing_for_queue(tree=cache, scheduler=self._scheduler):
             raise Refusal(missing)
         if identity.all_options().get("disaggregation_mode") != "null":
             raise Refusal("with separate prefill and decode, SGLang has further queues")
         self._cache = cache
+        self._only_matching = _only_matching()
+        self._answer_tokens_max: int = envs.SGLANG_CLIP_MAX_NEW_TOKENS_ESTIMATION.get()
         self._replaced: list[tuple[Any, str]] = []
 
     def open(self, gate: Gate) -> None:
@@ -114,17 +119,23 @@ class Queue:
 
         if self._cache.disable or request.positional_embed_overrides is not None:
             return None
+        # A session that evicts from its attention never uses the tree. Since 1.0.2.
+        if getattr(request, "eviction_request", None) is not None:
+            return None
         # A match would lend it its session's KV, and SGLang refuses a flush while it has that.
         if self._cache.session.will_lend_record(request):
             return None
-        request.init_next_round_input(self._cache, cow_mamba=False)
+        request.init_next_round_input(self._cache, **self._only_matching)
         if is_virtual_node(request.last_node):
             return None
         return int(request.prefix_len // self._cache.page_size)
 
     def loadable_pages(self, request: Request) -> int:
         """After match(): the most pages that its prefix can have."""
-        tokens = request._compute_max_prefix_len(len(request.full_untruncated_fill_ids))
+        from sglang.srt.mem_cache.common import storage_prefetch_end
+
+        limit = request._compute_max_prefix_len(len(request.full_untruncated_fill_ids))
+        tokens = storage_prefetch_end(self._cache, request, limit)  # some windows are computed anew
         is_eagle = self._cache.tree_core.is_eagle  # its keys are pairs of tokens
         return int(max(0, tokens - is_eagle) // self._cache.page_size)
 
@@ -159,9 +170,8 @@ class Queue:
     def reserve(self, running: list[Request]) -> Memory:
         """What these requests will still take, by SGLang's estimate of their answers."""
         page = self._cache.page_size
-        share = self._scheduler.new_token_ratio_tracker.current
         prompts = sum(max(0, each.seqlen - each.kv.kv_allocated_len) for each in running)
-        answers = share * sum(map(_answer_tokens, running))
+        answers = self._share_of_answers() * sum(map(self._answer_tokens, running))
         count = len(running)
         window_tokens = min(prompts, self.step_tokens()) + count * page
         return Memory(prompts + answers, window_tokens, states=count, requests=count)
@@ -171,7 +181,7 @@ class Queue:
         page = self._cache.page_size
         tokens = request.seqlen - cached_pages * page
         window = min(tokens, self.window_tokens()) + page
-        return Memory(tokens + _answer_tokens(request) + page, window, states=1, requests=1)
+        return Memory(tokens + self._answer_tokens(request) + page, window, states=1, requests=1)
 
     def need_of_load(self, pages: int) -> Memory:
         tokens = pages * self._cache.page_size
@@ -182,9 +192,23 @@ class Queue:
         windows = (self._cache.components[slot] for slot in self._cache.window_slots())
         return max((each.sliding_window_size for each in windows), default=0)
 
+    def _answer_tokens(self, request: Request) -> int:
+        left = request.sampling_params.max_new_tokens - len(request.output_ids)
+        return int(min(max(left, 0), self._answer_tokens_max))
 
-def _answer_tokens(request: Request) -> int:
-    from sglang.srt.managers.scheduler_components.prefill_admission import CLIP_MAX_NEW_TOKENS
+    def _share_of_answers(self) -> float:
+        """How much of their remaining tokens SGLang expects the running requests to generate."""
+        if hasattr(self._scheduler, "decode_token_estimator"):  # since 1.0.2
+            return float(self._scheduler.decode_token_estimator.new_token_ratio)
+        return float(self._scheduler.new_token_ratio_tracker.current)
 
-    left = request.sampling_params.max_new_tokens - len(request.output_ids)
-    return int(min(max(left, 0), CLIP_MAX_NEW_TOKENS))
+
+def _only_matching() -> dict[str, Any]:
+    """The arguments with which a match of a prefix copies no state for the request."""
+    from sglang.srt.managers.req import Req
+
+    if "cow_mamba" in inspect.signature(Req.init_next_round_input).parameters:  # before 1.0.2
+        return {"cow_mamba": False}
+    from sglang.srt.mem_cache.prefill_match import PrefixMatchMode
+
+    return {"match_mode": PrefixMatchMode.PROBE}

@@ -23,7 +23,7 @@ class Retraction:
 
     def __init__(self, cache: Any) -> None:
         """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
-        self._scheduler = find_scheduler("tp_worker", "draft_worker")
+        self._scheduler = find_scheduler("tp_worker", "process_batch_result")
         if missing := needs.missing_for_retraction(tree=cache, scheduler=self._scheduler):
             raise Refusal(missing)
         options = identity.all_options()

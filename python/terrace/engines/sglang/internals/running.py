@@ -12,7 +12,7 @@ class RunningEngine:
     """Create it while SGLang attaches an adapter. Without a scheduler, it has no models."""
 
     def __init__(self) -> None:
-        self.scheduler = find_in_callers("self", "tp_worker", "draft_worker")
+        self.scheduler = find_in_callers("self", "tp_worker", "process_batch_result")
 
     def models(self) -> list[Any]:
         """The model and its draft model. An update can replace these objects."""
@@ -55,12 +55,16 @@ class RunningEngine:
         return getattr(getattr(config, "hf_text_config", None), name, None)
 
     def _runners(self) -> list[Any]:
-        draft = getattr(self.scheduler, "draft_worker", None)
-        workers = getattr(self.scheduler, "tp_worker", None), getattr(draft, "draft_worker", draft)
-        return [
-            getattr(worker, "draft_runner", None) or getattr(worker, "model_runner", None)
-            for worker in workers
-        ]
+        worker = getattr(self.scheduler, "tp_worker", None)
+        return [getattr(worker, "model_runner", None), self._draft_runner()]
+
+    def _draft_runner(self) -> Any:
+        speculation = getattr(self.scheduler, "spec_worker", None)  # since 1.0.2
+        if list_runners := getattr(speculation, "draft_model_runners", None):
+            return next(iter(list_runners()), None)
+        speculation = getattr(self.scheduler, "draft_worker", None)
+        worker = getattr(speculation, "draft_worker", speculation)
+        return getattr(worker, "draft_runner", None) or getattr(worker, "model_runner", None)
 
 
 def find_controller() -> Any:
