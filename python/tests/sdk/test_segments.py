@@ -162,18 +162,20 @@ def written_for(node, engine, prompts):
 
 @each_model
 @pytest.mark.parametrize("shared_runs", [0, 2])
+@repeated_after_a_slow_drive
 def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, shared_runs):
     prompts = [runs("system", shared_runs) + runs(talk, 4) for talk in range(64)]
-    with node_with_drives(tmp_path, 8, 64) as node:
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
         with engine_of(node, hybrid) as engine:
             for prompt in [each[:-2] for each in prompts] + prompts:
                 engine.serve(prompt)
         spare_bytes = shared_runs * (256 << 10)
         until(lambda: metric(node, "spare_bytes") == spare_bytes, "the prefix has spare copies")
+        slow_before = metric(node, "device_slow_total")
         assert node.stop() == 0
-        (tmp_path / "drive0").unlink()  # it got the first prompt
+        (folder / "drive0").unlink()  # it got the first prompt
         node.start()
-        with engine_of(node, hybrid) as engine:
+        with engine_over_steady_drives(node, hybrid, slow_before) as engine:
             assert 0.8 <= engine.hits(prompts) < 1
 
 
@@ -268,20 +270,20 @@ def test_a_drive_that_pins_nearly_fill_gets_few_prompts(tmp_path, pinned_runs):
         assert engine.hits(prompts[-20:]) > 0.8
 
 
+@repeated_after_a_slow_drive
 def test_a_drive_that_was_away_gets_only_its_share_of_the_prompts(tmp_path):
     prompts = [runs(talk, 8) for talk in range(500)]
     with (
         folder_in_memory(tmp_path) as folder,
         node_with_drives(folder, 8, 64) as node,
-        engine_of(node, hybrid=False) as engine,
+        engine_over_steady_drives(node, hybrid=False) as engine,
     ):
         written_for(node, engine, prompts[:260])
         drain(node, 0)
         assert written_for(node, engine, prompts[260:468])[0] == 0
         drain(node, 0, "--undo")
         written = written_for(node, engine, prompts[468:])
-        assert written[0] < sum(written) / 4
-        assert written[0] > 0 or of_each_drive(node, "slow_total")[0] > 0
+        assert 0 < written[0] < sum(written) / 4
 
 
 @repeated_after_a_slow_drive
@@ -301,16 +303,19 @@ def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
             assert set(old.lookup(old.raw_keys(names)).wait().check().codes) == {terrace.Status.OK}
 
 
+@repeated_after_a_slow_drive
 def test_full_drives_take_turns_after_a_kill_has_made_all_ages_alike(tmp_path):
     prompts = [runs(talk, 8) for talk in range(350)]
     with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+        slow_before = 0
         for some in prompts[:250], prompts[250:]:
             with engine_of(node, hybrid=False) as engine:
                 for prompt in some:
                     engine.serve(prompt, durability="nvme")
+            slow_before += metric(node, "device_slow_total")
             node.kill()
             node.start()
-        with engine_of(node, hybrid=False) as engine:
+        with engine_over_steady_drives(node, False, slow_before) as engine:
             assert engine.hits(prompts[-180:]) >= 0.98
 
 
