@@ -177,8 +177,21 @@ class TableTest(unittest.TestCase):
             unittest.mock.patch("subprocess.run", return_value=done),
             self.assertRaisesRegex(ValueError, "no line of its output begins with MISSED"),
         ):
-            bench["study"]("node-loss", pathlib.Path(folder), pathlib.Path(folder, "output"))
+            bench["study"]("node-loss", pathlib.Path(folder), pathlib.Path(folder, "output"), 60)
         self.assertEqual(bench["PAGE"].read_text(), page)
+
+    def test_a_benchmark_that_hangs_ends_at_the_limit(self):
+        bench = runpy.run_path(ROOT / "tools/bench-all")
+        with tempfile.TemporaryDirectory() as name:
+            folder = pathlib.Path(name)
+            program = folder / "terrace"
+            program.write_text("#!/bin/sh\nexec sleep 60\n")
+            program.chmod(0o755)
+            bench["measure"].__globals__["BIN"] = name
+            with self.assertRaises(subprocess.TimeoutExpired):
+                bench["measure"]("fetch-tcp", 0.1)
+            with self.assertRaises(subprocess.TimeoutExpired):
+                bench["study"]("node-loss", folder, folder / "output", 0.1)
 
 
 if __name__ == "__main__":
