@@ -201,6 +201,53 @@ TEST(PlacementTest, a_conversation_leaves_a_node_that_takes_no_puts) {
   EXPECT_EQ(choose_new_home(cluster.members, keys[0]), std::nullopt);
 }
 
+/// Node 1 drains, and has handed the whole prompt to node 2, with the hints of a hand-over.
+TestCluster drained_cluster(uint32_t nodes, const PromptKeys& keys) {
+  TestCluster cluster(nodes);
+  cluster.members[1].takes_puts = false;
+  cluster.nodes[1].store(keys);
+  cluster.nodes[2].store(keys);
+  for (const uint32_t position : anchors_of(keys.size())) {
+    for (const uint32_t owner : hint_owners(cluster.members, keys[position])) {
+      cluster.nodes[owner].index.add_hint(ChunkKeyHash()(keys[position]), cluster.members[2].id);
+    }
+  }
+  return cluster;
+}
+
+TEST(PlacementTest, a_repeated_prompt_of_a_draining_node_gets_no_second_copy) {
+  constexpr uint32_t kKeys = 8;
+  for (const uint32_t nodes : {4u, 96u}) {
+    for (uint32_t talk = 0; talk < 20; ++talk) {
+      SCOPED_TRACE(std::to_string(nodes) + " nodes, prompt " + std::to_string(talk));
+      const PromptKeys keys = prompt_of({}, talk, kKeys);
+      TestCluster cluster = drained_cluster(nodes, keys);
+      const NodeId draining = cluster.members[1].id;
+      const PromptPlan remembered = cluster.plan(keys, {.earlier = EarlierTurn{draining, kKeys}});
+      const PromptPlan expected = cluster.plan(keys, {.expected = {draining}, .expects_all = true});
+      cluster.move_client(1);
+      const PromptPlan local = cluster.plan(keys);
+      for (const PromptPlan& plan : {remembered, expected, local}) {
+        EXPECT_EQ(plan.home, 2u);
+        EXPECT_TRUE(plan.copies.empty());
+      }
+    }
+  }
+}
+
+TEST(PlacementTest, a_repeated_prompt_that_only_a_draining_node_has_gets_one_copy) {
+  for (const uint32_t nodes : {4u, 96u}) {
+    TestCluster cluster(nodes);
+    const PromptKeys keys = prompt_of({}, 1, 8);
+    cluster.members[1].takes_puts = false;
+    cluster.nodes[1].store(keys);
+    cluster.move_client(1);
+    const PromptPlan plan = cluster.plan(keys);
+    EXPECT_EQ(plan.copies.size(), 1u) << nodes;
+    for (const HintToSend& hint : plan.hints) EXPECT_LT(hint.position, keys.size()) << nodes;
+  }
+}
+
 TEST(PlacementTest, a_hot_prefix_gets_its_copies_in_different_failure_domains) {
   TestCluster cluster(8);
   for (uint32_t i = 0; i < 8; ++i) cluster.members[i].domain = i / 2;

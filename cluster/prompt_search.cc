@@ -163,6 +163,15 @@ bool PromptSearch::is_final(const NodeAnswer& answer) const {
   return found_conversation() || has_earlier_tail(answer);
 }
 
+/// A node that takes no puts cannot stay the prompt's home. A drain or another client may have
+/// copied the prompt already. If the search missed that copy, the plan would make a second one.
+bool PromptSearch::found_all_on_possible_home() const {
+  const auto may_stay_home = [this](const NodeAnswer& answer) {
+    return nodes_[answer.node].takes_puts && answer.held.back();
+  };
+  return found_all() && (options_.unrelated || std::ranges::any_of(answers_, may_stay_home));
+}
+
 bool PromptSearch::home_suffices() const {
   return options_.earlier && std::ranges::any_of(answers_, [this](const NodeAnswer& answer) {
            const bool is_home = nodes_[answer.node].id == options_.earlier->home;
@@ -193,7 +202,7 @@ std::vector<uint32_t> PromptSearch::next_round() {
   if (rounds_ > 1 && !ended_at_home_) {
     ended_at_home_ = std::ranges::any_of(answers_, [this](const auto& a) { return is_final(a); });
   }
-  const bool is_over = found_all() || ended_at_home_ || options_.expects_only;
+  const bool is_over = found_all_on_possible_home() || ended_at_home_ || options_.expects_only;
   if (!round_.empty() || is_over) return std::exchange(round_, {});
   const auto is_scattered = [this](const NodeAnswer& answer) { return scattered(answer); };
   if (nodes_.size() <= kAskAllNodesMax || options_.unrelated ||
@@ -315,7 +324,8 @@ std::vector<uint32_t> PromptSearch::hinted_nodes() const {
 
 /// One round asks the keepers of hints, and the next one the holders that they name.
 void PromptSearch::follow_hints() {
-  if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());
+  const bool is_new_gap = !found_all() && (gaps_.empty() || gaps_.back() != prefix());
+  if (is_new_gap) gaps_.push_back(prefix());
   for (const uint32_t node : hinted_nodes()) {
     if (!may_ask_more()) break;
     named_.push_back(node);

@@ -148,6 +148,7 @@ class PromptSearch {
   bool may_have_left_without_hint() const;
   bool has_earlier_tail(const NodeAnswer& answer) const;
   bool is_final(const NodeAnswer& answer) const;
+  bool found_all_on_possible_home() const;
   std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();
   bool has_unexpected_gap() const;

@@ -96,6 +96,8 @@ def test_the_sum_follows_writes_on_all_nodes_a_lower_quota_and_a_drain(cluster):
     time.sleep(3 * HEARTBEAT_SECONDS)
     assert engine.turn(chats, store=False) == hits
     await_use(cluster, QUOTA)
+    # If the lookups had copied the drained prompts again, the nodes would have evicted others now.
+    assert engine.turn(chats, store=False) == hits
 
 
 def test_the_quota_follows_a_tenant_to_a_new_host(cluster):
