@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import pathlib
+import signal
 import statistics
 import subprocess
 import sys
@@ -19,6 +20,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench_report import Report, Unmeasurable, free_port, positive, ready_node, run, wait_for_port
+
+# isort: split
+from terrace.evaluation.process_group import start_group
 
 KEYS = 32  # of one call
 CALLS = 5  # of each kind in one run, after one that warms up
@@ -48,13 +52,13 @@ def file_adapter(_stored_bytes: int) -> Iterator[Adapter]:
 def redis_adapter(_stored_bytes: int) -> Iterator[Adapter]:
     port = free_port()
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as redis:
+    with start_group(command, stdout=subprocess.DEVNULL) as redis:
         try:
             if not wait_for_port(port, redis):
                 raise Unmeasurable("redis-server does not listen")
             yield {"type": "resp", "host": "127.0.0.1", "port": port}
         finally:
-            redis.kill()
+            os.killpg(redis.pid, signal.SIGKILL)
 
 
 ADAPTERS = {OURS: terrace_adapter, FILES: file_adapter, REDIS: redis_adapter}
