@@ -114,7 +114,9 @@ class CanaryTest(unittest.TestCase):
         with tempfile.NamedTemporaryFile("w") as file:
             (output := pathlib.Path(file.name)).write_text(text)
             with mock.patch.object(results, "OUTPUT", output):
-                self.assertRaisesRegex(ValueError, "; quality: ", results.PARTS["origin"])
+                origin = results.PARTS["origin"]()
+        self.assertIn("different machines or commits", origin)
+        self.assertRegex(origin, r"commit `f\w+` \| `quality` \|")
 
     def test_a_page_names_an_option_that_nothing_takes(self):
         for text, what in (
