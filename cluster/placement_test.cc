@@ -235,6 +235,18 @@ TEST(PlacementTest, a_repeated_prompt_of_a_draining_node_gets_no_second_copy) {
   }
 }
 
+TEST(PlacementTest, a_search_looks_for_a_copy_if_the_holder_reports_a_slow_link) {
+  TestCluster cluster(4);
+  const PromptKeys keys = prompt_of({}, 1, 8);
+  cluster.nodes[1].store(keys);
+  cluster.move_client(1);
+  cluster.search(keys);
+  EXPECT_EQ(cluster.asked(), 1u);
+  cluster.nodes[1].facts.link = LinkHealth::slow;
+  cluster.search(keys);
+  EXPECT_EQ(cluster.asked(), 4u);
+}
+
 TEST(PlacementTest, a_repeated_prompt_that_only_a_draining_node_has_gets_one_copy) {
   for (const uint32_t nodes : {4u, 96u}) {
     TestCluster cluster(nodes);

@@ -163,11 +163,11 @@ bool PromptSearch::is_final(const NodeAnswer& answer) const {
   return found_conversation() || has_earlier_tail(answer);
 }
 
-/// A node that takes no puts cannot stay the prompt's home. A drain or another client may have
-/// copied the prompt already. If the search missed that copy, the plan would make a second one.
+/// A draining or slow node cannot stay the prompt's home. A drain or another client may have copied
+/// the prompt already. If the search missed that copy, the plan would make a second one.
 bool PromptSearch::found_all_on_possible_home() const {
   const auto may_stay_home = [this](const NodeAnswer& answer) {
-    return nodes_[answer.node].takes_puts && answer.held.back();
+    return nodes_[answer.node].takes_puts && answer.link < LinkHealth::slow && answer.held.back();
   };
   return found_all() && (options_.unrelated || std::ranges::any_of(answers_, may_stay_home));
 }

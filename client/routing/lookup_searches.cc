@@ -111,14 +111,23 @@ void LookupSearches::abandon_first_run() {
   if (first_run_ != nullptr) std::exchange(first_run_, nullptr)->abandon();
 }
 
-std::vector<NodeId> LookupSearches::holders_of_checkpoints() const {
-  const size_t runs = std::min<size_t>(run_of_checkpoints(), first().lead().depth());
+std::vector<NodeId> LookupSearches::holders_of_runs(size_t runs) const {
   std::vector<NodeId> holders;
   if (runs == 0) return holders;
   for (const uint32_t node : first().nodes_behind(runs)) {
     holders.push_back(first().nodes().candidates[node].id);
   }
   return holders;
+}
+
+/// Whether a node that takes no puts has the last stored run. The conversation continues on the
+/// node with its copy, so that one must be asked for the chunks too.
+bool LookupSearches::found_runs_on_leaving_node() const {
+  const size_t runs = first().lead().depth();
+  const auto leaves = [this](uint32_t node) {
+    return !first().nodes().candidates[node].takes_puts;
+  };
+  return runs > 0 && std::ranges::any_of(first().nodes_behind(runs), leaves);
 }
 
 /// Later searches begin at the holders that are known, and skip the nodes that have failed.
@@ -134,7 +143,12 @@ void LookupSearches::search_again(std::vector<SearchPart> parts) {
   name_holders(&query.place);
   // The holders of a conversation's runs have its chunks too.
   query.expects_only = found_conversation();
-  if (query.parts.back().has_checkpoints()) query.probable_holders = holders_of_checkpoints();
+  const size_t depth = first().lead().depth();
+  if (query.parts.back().has_checkpoints()) {
+    query.probable_holders = holders_of_runs(std::min(run_of_checkpoints(), depth));
+  } else if (found_runs_on_leaving_node()) {
+    query.probable_holders = holders_of_runs(depth);
+  }
   const NodeList& nodes = searches_.back()->nodes();
   for (size_t node = 0; node < nodes.slots.size(); ++node) {
     if (!nodes.candidates[node].reachable) query.avoided_slots.push_back(nodes.slots[node]);

@@ -58,7 +58,8 @@ class LookupSearches {
  private:
   size_t run_of_checkpoints() const;
   bool found_conversation() const { return first().lead().found_conversation(); }
-  std::vector<NodeId> holders_of_checkpoints() const;
+  std::vector<NodeId> holders_of_runs(size_t runs) const;
+  bool found_runs_on_leaving_node() const;
   ClusterSearch::Query query_for(std::vector<SearchPart> parts) const;
   void add_earlier_turn(const EarlierTurns::Turn& turn, ClusterSearch::Query* query) const;
   void search_first_run();
