@@ -23,7 +23,8 @@ terrace_library(client
           session/fork_check.cc session/lease_ids.cc session/node_set.cc session/session.cc
           session/namespaces.cc session/node_links.cc
   COLD_SOURCES config.cc endpoints.cc transport_config.cc copies/copier.cc copies/hand_over.cc
-          index/index.cc index/index_services.cc core/event_reader.cc core/open_namespace.cc
+          copies/prompt_tree.cc index/index.cc index/index_services.cc
+          core/event_reader.cc core/open_namespace.cc
           plan/saved_rates.cc ranked/profile_format.cc ranked/profiles.cc session/access.cc
           session/grpc_channel.cc session/grpc_control.cc session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)
@@ -38,6 +39,7 @@ terrace_library(capi
           capi/planned.cc capi/ranked.cc capi/results.cc
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
+terrace_test(copies/prompt_tree_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)
 terrace_test(memory/redirection_test DEPS terrace::client)
 terrace_test(session/frame_sizer_test DEPS terrace::client)

@@ -220,6 +220,9 @@ struct PutItem {
   /// For the second save of a claimed object: Completion::claim_stamp. A node refuses the put with
   /// kAborted if a purge that selects the object has come since, or a maximum age.
   std::optional<uint64_t> claim_stamp{};
+  /// For a copy, in place of `position`: that of the object's description. A node ignores it unless
+  /// the client's token has any_tenant.
+  PromptPosition stored_position{};
 };
 
 struct PutOptions : OpOptions {
@@ -291,6 +294,8 @@ struct ObjectDescription {
   Durability durability = Durability::memory;  // that it has now
   double value = 0;                            // by its node's policy: the lowest is evicted first
   std::optional<uint64_t> purge_stamp{};       // nullopt: the node knows no purges
+  /// With the node's names of the units, which differ from those that a put states.
+  PromptPosition position{};
 };
 
 struct Completion {

@@ -303,6 +303,8 @@ class BufferedCopier final : public Copier {
       item.retention.pin = description.retention.pin && !job_->keeps_source;
       item.parent = description.parent;
       item.purge_stamp = description.purge_stamp;
+      // A later drain of the target needs the position to keep the conversation together.
+      if (!job_->keeps_source) item.stored_position = description.position;
     }
     PutOptions wanted;
     wanted.sources_ready = batch->has_bytes;

@@ -9,6 +9,7 @@
 #include "base/limits.h"
 #include "client/copies/node_calls.h"
 #include "client/copies/node_contents.h"
+#include "client/copies/prompt_tree.h"
 #include "client/submit/client_loop.h"
 #include "cluster/candidates.h"
 #include "cluster/placement.h"
@@ -73,10 +74,12 @@ class HandOver {
     }
     sent_.resize(targets_.size());
     await_nodes(namespaces);
+    std::vector<ListedObject> objects;
+    const auto proceed = [this] { return report(); };
     for (const NamespaceId ns : namespaces) {
-      TERRACE_RETURN_IF_ERROR(contents_.read(client_, from_, ns, [this] { return report(); }));
+      TERRACE_RETURN_IF_ERROR(read_contents(client_, from_, ns, proceed, &objects));
     }
-    contents_.link();
+    contents_ = PromptTree(std::move(objects));
     holders_.assign(contents_.objects().size(), kNoObject);
     for (const ListedObject& object : contents_.objects()) all_bytes_ += object.bytes;
     TERRACE_ASSIGN_OR_RETURN(copier_,
@@ -142,7 +145,7 @@ class HandOver {
   void find_holders(std::vector<BlockChain>* chains) {
     std::map<NamespaceId, std::vector<BlockChain*>> by_namespace;
     for (BlockChain& chain : *chains) {
-      const ListedObject& last = contents_.objects()[chain.ends.back()];
+      const ListedObject& last = contents_.objects()[chain.last];
       if (!last.hashed) by_namespace[last.ns].push_back(&chain);
     }
     for (const uint32_t target : spread_targets()) {
@@ -150,7 +153,7 @@ class HandOver {
         for (size_t at = 0; at < all.size() && targets_[target].reachable;) {
           std::vector<ChunkKey> keys(std::min<size_t>(all.size() - at, kKeysPerRequestMax));
           for (size_t i = 0; i < keys.size(); ++i) {
-            keys[i] = contents_.objects()[all[at + i]->ends.back()].key;
+            keys[i] = contents_.objects()[all[at + i]->last].key;
           }
           const auto found = calls_.lookup(targets_[target].id, ns, keys);
           if (!found.ok()) drop_target(target, found.status());
@@ -164,13 +167,13 @@ class HandOver {
     }
   }
 
-  /// Nothing links the chains of a conversation's ranks, but they have the same shape. So this
-  /// sorts the chains by their shape, and cuts the list into one run for each target.
+  /// Without positions, only their shape links the chains of a conversation's ranks. So this sorts
+  /// the chains by their shape, and cuts the list into one run for each target.
   void spread(std::vector<BlockChain>* chains) const {
     std::vector<BlockChain*> open;
     double bytes = 0;
     for (BlockChain& chain : *chains) {
-      const ListedObject& last = contents_.objects()[chain.ends.back()];
+      const ListedObject& last = contents_.objects()[chain.last];
       if (last.hashed) chain.target = targets_for(last.key, 1).front();
       if (chain.target != kNoObject) continue;
       open.push_back(&chain);
@@ -225,13 +228,13 @@ class HandOver {
     std::stable_sort(chains.begin(), chains.end(),
                      [](const BlockChain& a, const BlockChain& b) { return a.value > b.value; });
     std::map<std::pair<uint32_t, NamespaceId>, PendingCopies> pending;
-    std::vector<std::unordered_set<uint32_t>> taken = sent_;
+    std::vector<std::unordered_set<uint32_t>> taken(targets_.size());  // steps, by target
     left_.clear();
     for (const BlockChain& chain : chains) {
-      PendingCopies& job = pending[{chain.target, contents_.objects()[chain.ends.back()].ns}];
       for (const uint32_t end : chain.ends) {
         for (const uint32_t object : contents_.take_prefix(end, &taken[chain.target])) {
-          if (leaves(object, chain.target)) continue;
+          if (sent_[chain.target].contains(object) || leaves(object, chain.target)) continue;
+          PendingCopies& job = pending[{chain.target, contents_.objects()[object].ns}];
           job.objects.push_back(object);
           job.bytes += contents_.objects()[object].bytes;
           if (job.bytes < kHandOverJobBytes && job.objects.size() < kHandOverJobKeys) continue;
@@ -295,7 +298,7 @@ class HandOver {
   const HandOverOptions& options_;
   NodeCalls calls_;
   std::unique_ptr<Copier> copier_;
-  NodeContents contents_;
+  PromptTree contents_;
   std::vector<Candidate> targets_;                  // one that has failed is not reachable
   std::vector<std::unordered_set<uint32_t>> sent_;  // by target: the objects that it has
   std::vector<uint32_t> holders_;                   // by object: a target that has it

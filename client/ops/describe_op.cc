@@ -6,6 +6,7 @@
 #include "proto/data.pb.h"
 #include "proto/outcome.h"
 #include "proto/retention_hints.h"
+#include "proto/stored_position.h"
 
 namespace terrace {
 namespace {
@@ -23,6 +24,7 @@ StatusOr<ObjectDescription> description_of(const proto::DescribeReply::Object& o
       std::min(object.durability(), static_cast<uint32_t>(Durability::shared)));
   out.value = object.value();
   if (object.has_purge_stamp()) out.purge_stamp = object.purge_stamp();
+  out.position = unpack_position(object.position());
   return out;
 }
 

@@ -5,6 +5,7 @@
 #include "base/limits.h"
 #include "client/submit/argument_checks.h"
 #include "proto/retention_hints.h"
+#include "proto/stored_position.h"
 
 namespace terrace {
 namespace {
@@ -116,6 +117,9 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
   item.request->set_unit_kind(static_cast<uint32_t>(from.position.kind));
   item.request->set_unit(from.position.unit);
   item.request->set_unit_before(from.position.before);
+  if (from.stored_position.known()) {
+    pack_position(from.stored_position, item.request->mutable_stored_position());
+  }
   item.request->set_copy(options.copy);
   item.request->set_replace(options.replace);
   if (from.purge_stamp) item.request->set_purge_stamp(*from.purge_stamp);

@@ -1,6 +1,7 @@
 """KV cache groups of named blocks, which are stored and looked up as the adapters do it."""
 
 import ctypes
+import dataclasses
 
 import terrace
 from terrace import Status
@@ -14,10 +15,11 @@ MEMORY = (ctypes.c_char * (POOL_BLOCKS * BLOCK_BYTES))()
 class Group:
     """One KV cache group of a prompt. Sizes are in blocks of this group."""
 
-    def __init__(self, client, name, *, tokens=16, shards=2, run=0):
+    def __init__(self, client, name, *, tokens=16, shards=2, run=0, model=None):
+        self.model = model or name  # a node links only the groups of one model
         layers = [terrace.Layer.opaque(BLOCK_BYTES // tokens)]
-        model = terrace.Fingerprint(name, tokens_per_chunk=tokens, layers=layers)
-        self.namespace = client.namespace(name, model)
+        fingerprint = terrace.Fingerprint(self.model, tokens_per_chunk=tokens, layers=layers)
+        self.namespace = client.namespace(name, fingerprint)
         if run:
             self.namespace.open_runs(run)
         plane = terrace.Plane(ctypes.addressof(MEMORY), BLOCK_BYTES, BLOCK_BYTES, POOL_BLOCKS, 0)
@@ -30,9 +32,14 @@ class Group:
     def part(self, blocks, first=0, **more):
         return terrace.NamedPart(self.shards, names_of(range(first, blocks)), first=first, **more)
 
-    def store(self, blocks, place=None):
+    def store(self, blocks, place=None, parent=None, retention=None):
+        """`parent`: the number of a block."""
         self.stored.update(blocks)
-        batch = batch_of(self.shards, blocks, self.run, place)
+        batch = dataclasses.replace(
+            batch_of(self.shards, blocks, self.run, place),
+            parent=None if parent is None else names_of([parent]).data,
+            retention=retention,
+        )
         self.namespace.client.save_named([batch], deadline=DEADLINE_SECONDS).wait()
 
 

@@ -3,6 +3,7 @@
 #include "client/copies/copier.h"
 
 #include <csignal>
+#include <fstream>
 #include <thread>
 
 #include "client/copies/background_copier.h"
@@ -187,6 +188,32 @@ TEST_F(Copies, TheBackgroundCopierClosesBeforeTheDeadlineOfAFrozenNode) {
   background.close();
   EXPECT_EQ(sdk().statistics().expired, before.expired);
   EXPECT_EQ(counters.bytes_copied.get(), 1000u);
+}
+
+TEST(PositionOfCopy, CountsOnlyWithATokenForAnyTenant) {
+  const ScratchDirectory scratch;
+  const std::string file = scratch.path() + "/node.toml";
+  std::ofstream(file) << "[[token]]\ntenant = 'chat'\nsha256 = '" << sha256("own").hex()
+                      << "'\n[[token]]\ntenant = 'ops'\nany_tenant = true\nsha256 = '"
+                      << sha256("any").hex() << "'\n";
+  const NodeProcess node({"--dev=false", "--config", file, "--dram-bytes", "8MiB"});
+  const PromptPosition position{UnitKind::run, 7};
+  const auto stored_with = [&](const std::string& token) {
+    ClientConfig config = TestClient::config(node.endpoint());
+    config.tenant = "chat";
+    config.token = token;
+    TestClient client(config, kMiB);
+    Client& sdk = client.sdk();
+    const std::vector<SectionSpec> sections = {{SectionKind::raw, Codec::identity, 0, kKiB}};
+    const Fragment whole{0, client.region(), 0, kKiB};
+    PutItem item{client.key("copy with " + token), sections, {&whole, 1}};
+    item.stored_position = position;
+    EXPECT_TRUE(sdk.wait(*sdk.put(client.ns(), {&item, 1}, {}), seconds(30))->status.ok());
+    const StatusOr<OpId> described = sdk.describe(client.ns(), {&item.key, 1}, {});
+    return sdk.wait(*described, seconds(30))->descriptions.at(0).position;
+  };
+  EXPECT_EQ(stored_with("any"), position);
+  EXPECT_FALSE(stored_with("own").known());
 }
 }  // namespace
 }  // namespace terrace::e2e

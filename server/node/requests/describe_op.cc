@@ -4,6 +4,7 @@
 
 #include "base/limits.h"
 #include "proto/retention_hints.h"
+#include "proto/stored_position.h"
 
 namespace terrace {
 namespace {
@@ -67,6 +68,7 @@ StatusCode DescribeOp::describe(const Item& item, proto::DescribeReply::Object* 
   object.set_durability(static_cast<uint32_t>(found->durability));
   object.set_value(found->value);
   object.set_purge_stamp(found->purge_stamp);
+  if (found->position.known()) pack_position(found->position, object.mutable_position());
   const size_t bytes = object.ByteSizeLong();
   if (reply_bytes_ + bytes > kDescriptionsBytesMax) return StatusCode::kResourceExhausted;
   reply_bytes_ += bytes;

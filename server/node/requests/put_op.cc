@@ -7,9 +7,11 @@
 #include "base/limits.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
+#include "proto/stored_position.h"
 #include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/node_purges.h"
 #include "server/node/learning/prompt_observer.h"
+#include "server/service/server_credentials.h"
 #include "transport/shm/shm_transport.h"
 
 namespace terrace {
@@ -47,11 +49,13 @@ uint64_t scoped_unit(uint64_t unit, const Namespace& ns) {
   return ChunkKeyHash()(sha256(scoped.take())) | 1;
 }
 
-PromptPosition position_of(const proto::PutRequest& request, const Namespace& ns) {
-  const uint32_t kind = request.unit_kind();
-  if (kind == 0 || kind > static_cast<uint32_t>(kLastUnitKind) || request.unit() == 0) return {};
-  return {static_cast<UnitKind>(kind), scoped_unit(request.unit(), ns),
-          scoped_unit(request.unit_before(), ns)};
+/// `any_tenant`: the session may act as every tenant, so it may name the units of every tenant.
+PromptPosition position_of(const proto::PutRequest& request, const Namespace& ns, bool any_tenant) {
+  if (any_tenant && request.has_stored_position()) {
+    return unpack_position(request.stored_position());
+  }
+  return position_from_wire(request.unit_kind(), scoped_unit(request.unit(), ns),
+                            scoped_unit(request.unit_before(), ns));
 }
 }  // namespace
 
@@ -88,7 +92,8 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
   op->spec_.durability = static_cast<Durability>(request.durability());
   TERRACE_ASSIGN_OR_RETURN(const auto parent, view_keys(request.parent(), 1));
   if (!parent.empty()) op->spec_.parent = parent[0];
-  op->spec_.position = position_of(request, *ns);
+  const bool any_tenant = context->credentials->dev() || session->token().any_tenant;
+  op->spec_.position = position_of(request, *ns, any_tenant);
   op->spec_.queued_requests = [prompts = context->prompts](uint64_t name, Nanos since) {
     return prompts->queued_request_of(name, since);
   };
