@@ -19,6 +19,7 @@ SOURCES = (
 )  # fmt: skip
 
 _REPORT = re.compile(r"(?ms)^<!-- ([\w-]+) -->\n(.*?)^<!-- end -->")
+FIGURE = r"[\d.]+(?:e[+-]\d+)?"  # a report writes 1,040 as 1.04e+03
 _MISSED_MARK = re.compile(r"^MISSED|, missed\*\*")
 _MISSED_ROW = re.compile(r"\| (.*) \| \*\*(\S+), missed\*\* \| (.*) \|")
 _MISSED_LINE = re.compile(r"MISSED +(.*): (\S+) \((at \w+ \S+)\)")
@@ -59,8 +60,9 @@ class Pair(NamedTuple):
 def _figure(benchmark: str, begin: str) -> float:
     """The highest figure of the rows that begin like this."""
     rows = rows_below(OUTPUT.read_text(), f"<!-- {benchmark} -->")
-    cells = [re.match(r"\**([\d,.]+)", row[1]) for row in rows if row[0].startswith(begin)]
-    if not (figures := [float(cell[1].rstrip(",").replace(",", "")) for cell in cells if cell]):
+    cells = [row[1].replace(",", "") for row in rows if row[0].startswith(begin)]
+    matches = [re.match(rf"\**({FIGURE})", cell) for cell in cells]
+    if not (figures := [float(match[1]) for match in matches if match]):
         raise ValueError(f"{OUTPUT.name}: {benchmark} has no figure for {begin}")
     return max(figures)
 

@@ -4,7 +4,7 @@ import re
 import statistics
 
 from manual.pages import rows_below, table
-from manual.results import OUTPUT, reports
+from manual.results import FIGURE, OUTPUT, reports
 
 _POLICIES = {
     "learned": "**Terrace's learned policy**",
@@ -39,7 +39,7 @@ _REPAIRS = {
     "none": "`none`",
     "kvlink": "`kvlink`, without its fine-tuning",
 }
-_NUMBER = r" +([\d.]+)"
+_NUMBER = rf" +({FIGURE})"
 
 
 def _lines(study: str, pattern: str) -> list[tuple[str, ...]]:

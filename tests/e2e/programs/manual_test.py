@@ -18,7 +18,7 @@ from support.servers import Server
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tools"))
 
-from manual import checks, metrics, names, results  # noqa: E402
+from manual import checks, metrics, names, results, study_tables  # noqa: E402
 from manual.pages import all_pages  # noqa: E402
 from manual.programs import Programs  # noqa: E402
 
@@ -117,6 +117,16 @@ class CanaryTest(unittest.TestCase):
                 origin = results.PARTS["origin"]()
         self.assertIn("different machines or commits", origin)
         self.assertRegex(origin, r"commit `f\w+` \| `quality` \|")
+
+    def test_figures_with_an_exponent(self):
+        text = results.OUTPUT.read_text()
+        text = re.sub(r"(pages of 64, linker: clock, ms:) .*", r"\1 7.77e+03", text)
+        text = re.sub(r"(first token, warm, LMCache, ms \|) \S+", r"\1 8.88e+03", text)
+        with tempfile.NamedTemporaryFile("w") as file:
+            (output := pathlib.Path(file.name)).write_text(text)
+            with mock.patch.object(results, "OUTPUT", output):
+                self.assertRegex(study_tables.PARTS["sglang"](), r"\| 7,?770 \|")
+                self.assertIn("| 8,880 |", results.PARTS["vllm"]())
 
     def test_a_page_names_an_option_that_nothing_takes(self):
         for text, what in (
