@@ -68,18 +68,15 @@ def _figure(benchmark: str, begin: str) -> float:
 
 
 def _origin() -> str:
-    """The machine and the commit of the figures; a table if the benchmarks differ in them."""
+    """ValueError: the page would mix commits or machines."""
     output, names = OUTPUT.read_text(), dict[str, list[str]]()
     for name in SOURCES:
         found = re.search(rf"<!-- {name} -->\n`.*` on (.*):\n", output)
-        if not found:
-            raise ValueError(f"{OUTPUT.name} lacks {name}, so run tools/bench-all --only {name}")
-        names.setdefault(found[1], []).append(f"`{name}`")
-    if len(names) == 1:
-        return f"**All figures were measured on {next(iter(names))}.**\n"
-    rows = [(origin, ", ".join(each)) for origin, each in names.items()]
-    warning = "**The figures are of different machines or commits.**"
-    return f"{warning}\n\n{table(('Machine and commit', 'Benchmarks'), rows)}"
+        names.setdefault(found[1] if found else "no output", []).append(name)
+    if len(names) > 1:
+        listed = "; ".join(f"{', '.join(each)}: {origin}" for origin, each in names.items())
+        raise ValueError(f"{OUTPUT.name} mixes runs, so run tools/bench-all --results: {listed}")
+    return f"**All figures were measured on {next(iter(names))}.**\n"
 
 
 def _number(value: float) -> str:

@@ -4,6 +4,7 @@ Method: the checks of tools/docs. Each check also gets a planted fault, and must
 
 Usage: manual_test.py DIRECTORY_OF_PROGRAMS"""
 
+import contextlib
 import os
 import pathlib
 import re
@@ -73,6 +74,15 @@ class ManualTest(unittest.TestCase):
             self.assertEqual((checkout / "build/copy.md").read_text(), PAGES[ROOT / "README.md"])
 
 
+@contextlib.contextmanager
+def reports_of(text):
+    """The results read this text in place of the benchmarks' output."""
+    with tempfile.NamedTemporaryFile("w") as file:
+        (output := pathlib.Path(file.name)).write_text(text)
+        with mock.patch.object(results, "OUTPUT", output):
+            yield
+
+
 class CanaryTest(unittest.TestCase):
     def names_once(self, problems, what):
         problems = list(problems)
@@ -111,22 +121,16 @@ class CanaryTest(unittest.TestCase):
 
     def test_results_of_two_commits(self):
         text = re.sub(r"(<!-- quality -->\n.* commit `)", r"\1f", results.OUTPUT.read_text())
-        with tempfile.NamedTemporaryFile("w") as file:
-            (output := pathlib.Path(file.name)).write_text(text)
-            with mock.patch.object(results, "OUTPUT", output):
-                origin = results.PARTS["origin"]()
-        self.assertIn("different machines or commits", origin)
-        self.assertRegex(origin, r"commit `f\w+` \| `quality` \|")
+        with reports_of(text):
+            self.assertRaisesRegex(ValueError, "; quality: ", results.PARTS["origin"])
 
     def test_figures_with_an_exponent(self):
         text = results.OUTPUT.read_text()
         text = re.sub(r"(pages of 64, linker: clock, ms:) .*", r"\1 7.77e+03", text)
         text = re.sub(r"(first token, warm, LMCache, ms \|) \S+", r"\1 8.88e+03", text)
-        with tempfile.NamedTemporaryFile("w") as file:
-            (output := pathlib.Path(file.name)).write_text(text)
-            with mock.patch.object(results, "OUTPUT", output):
-                self.assertRegex(study_tables.PARTS["sglang"](), r"\| 7,?770 \|")
-                self.assertIn("| 8,880 |", results.PARTS["vllm"]())
+        with reports_of(text):
+            self.assertRegex(study_tables.PARTS["sglang"](), r"\| 7,?770 \|")
+            self.assertIn("| 8,880 |", results.PARTS["vllm"]())
 
     def test_a_page_names_an_option_that_nothing_takes(self):
         for text, what in (
