@@ -54,6 +54,7 @@ inline Status read_contents(Client* client, NodeId node, NamespaceId ns,
       if (its.sections.empty() || !indexes.emplace(keys[i], index).second) continue;
       objects->push_back(listed_object(keys[i], ns, its));
       objects->back().hashed = tokens == 0;
+      if (tokens == 0) objects->back().position = {};  // only its key chooses its node
       if (tokens > 0 && its.parent.has_value()) parents.emplace_back(index, *its.parent);
     }
   } while (!cursor.empty());

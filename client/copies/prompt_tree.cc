@@ -6,17 +6,15 @@
 #include <unordered_map>
 
 #include "base/cold_key.h"
+#include "base/limits.h"
+#include "cluster/prompt_search.h"
 
 namespace terrace {
 namespace {
 
-/// A step with fewer successors of its kind is a turn of one conversation, not a shared prefix.
-constexpr uint32_t kSuccessorsOfSharedMin = 3;
-/// The same for successors of another kind. Each turn of a conversation can leave a tail behind the
-/// same run.
+/// Like kForksOfSharedMin, for the successors of another kind than their step. Each turn of a
+/// conversation can leave a tail behind the same run.
 constexpr uint32_t kTailsOfSharedMin = 8;
-/// A node stores an object in whole pages, after a page for its header.
-constexpr uint64_t kStoredPageBytes = 4096;
 
 /// The number of items before each item. Clients name the parents, so they may form a cycle, which
 /// this cuts.
@@ -53,6 +51,13 @@ bool is_of_checkpoint(const ListedObject& object) {
 /// The unit whose step the object joins. 0: it has no position.
 uint64_t unit_of_step(const ListedObject& object) {
   return is_of_checkpoint(object) ? object.position.before : object.position.unit;
+}
+
+/// A unit has all ranks of a conversation, so its chain need not stay with others of its length.
+std::pair<uint64_t, uint32_t> shape_of(const ListedObject& end, uint32_t depth) {
+  if (end.session != 0) return {end.session, 0};
+  if (end.position.known()) return {unit_of_step(end), 0};
+  return {0, depth};
 }
 }  // namespace
 
@@ -144,7 +149,7 @@ void PromptTree::form_chains() {
   const auto begins_chain = [&](const Step& step) {
     if (step.parent == kNoObject) return true;
     const bool has_parents_kind = step.kind == steps_[step.parent].kind;
-    return siblings_of(step) >= (has_parents_kind ? kSuccessorsOfSharedMin : kTailsOfSharedMin);
+    return siblings_of(step) >= (has_parents_kind ? kForksOfSharedMin : kTailsOfSharedMin);
   };
   const std::vector<bool> is_end = find_ends();
   std::vector<uint32_t> chain_of(steps_.size());
@@ -160,8 +165,7 @@ void PromptTree::form_chains() {
     for (const uint32_t object : step.objects) {
       chain.value = std::max(chain.value, objects_[object].value);
     }
-    const uint64_t session = objects_[step.objects.front()].session;
-    chain.shape = {session, session == 0 ? depths[index] : 0};
+    chain.shape = shape_of(objects_[step.objects.front()], depths[index]);
   }
   std::erase_if(chains_, [](const BlockChain& chain) { return chain.ends.empty(); });
 }
@@ -169,8 +173,9 @@ void PromptTree::form_chains() {
 /// The step is at least as deep as those that the chain has.
 void PromptTree::add_to_chain(const Step& step, BlockChain* chain) const {
   for (const uint32_t index : step.objects) {
-    const uint64_t pages = (objects_[index].bytes + kStoredPageBytes - 1) / kStoredPageBytes;
-    chain->bytes += (pages + 1) * kStoredPageBytes;
+    // A node stores an object in whole sectors, after a sector for its header.
+    const uint64_t sectors = (objects_[index].bytes + kSectorBytes - 1) / kSectorBytes;
+    chain->bytes += (sectors + 1) * kSectorBytes;
   }
   // A node on which the conversation has continued has its runs, but not its former tails.
   const bool has_run =

@@ -32,7 +32,8 @@ struct BlockChain {
   uint32_t last = kNoObject;   // an object of its last run, or of its last step if it has no run
   uint64_t bytes = 0;          // that its objects take on a node
   double value = std::numeric_limits<double>::lowest();  // the highest of its ends
-  /// Equal for the ranks of a conversation: its session tag, or else its length.
+  /// Equal for the chains of a conversation: its session tag, or else its last unit, or else its
+  /// length.
   std::pair<uint64_t, uint32_t> shape{};
   uint32_t target = kNoObject;  // for the caller
 };

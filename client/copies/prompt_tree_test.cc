@@ -124,6 +124,19 @@ TEST_F(PromptTreeTest, objects_without_positions_follow_their_parents) {
   EXPECT_EQ(conversations(), expected);
 }
 
+TEST_F(PromptTreeTest, only_chains_without_positions_share_a_shape_by_their_length) {
+  add({UnitKind::run, 1});
+  add({UnitKind::run, 2});
+  add({});
+  add({});
+  const PromptTree tree(objects_);
+  const std::vector<BlockChain>& chains = tree.chains();
+  ASSERT_EQ(chains.size(), 4u);
+  EXPECT_NE(chains[0].shape, chains[1].shape);
+  EXPECT_NE(chains[1].shape, chains[2].shape);
+  EXPECT_EQ(chains[2].shape, chains[3].shape);
+}
+
 TEST_F(PromptTreeTest, no_object_is_lost_whatever_the_clients_have_stated) {
   constexpr uint32_t kObjects = 30;
   constexpr uint64_t kUnits = 12;

@@ -7,6 +7,7 @@ import pytest
 import terrace
 from cluster_rig import Cluster
 from named_groups import Group, look_up
+from support.metrics import scrape
 from support.waiting import until
 
 pytestmark = pytest.mark.thorough
@@ -99,3 +100,17 @@ def test_a_lookup_uses_the_drains_copy_and_makes_no_second_one(is_hybrid, is_loc
             chat.assert_hit(saves[-1].stop, new_blocks)
         time.sleep(COPY_SECONDS)
         assert client.statistics()["bytes_copied"] == 0
+
+
+def test_conversations_of_one_length_go_to_all_targets():
+    share = 16  # conversations
+    with Cluster() as cluster:
+        cluster.add(dram="32MiB")
+        client = cluster.client(device="cpu")
+        for number in range(share * (NODES - 1)):
+            Chat(client, f"chat {number}", is_hybrid=False).store(SAVES["runs and a tail"])
+        targets = [cluster.add(dram="32MiB") for _ in range(NODES - 1)]
+        until(lambda: sum(node.up for node in client.nodes()) == NODES, "all nodes are up")
+        copied = cluster.terrace("cluster", "drain", "n0")["tenants"][0]["copied"]
+        objects = [scrape(node.metrics_port).total("terrace_storage_objects") for node in targets]
+        assert objects == [copied // len(targets)] * len(targets)
