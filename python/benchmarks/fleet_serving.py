@@ -102,8 +102,8 @@ def check_options(options: argparse.Namespace) -> None:
     if options.drives < 0 or not (options.dram is None or 0 < options.dram <= _DRAM_MAX):
         limits = f"--drives must be 0 or more, and --dram above 0 and at most {_DRAM_MAX}"
         raise bench_report.Unmeasurable(limits)
-    if not options.drives and {caches.OWN_DRIVES, caches.SHARED_DRIVES} & set(options.caches or ()):
-        raise bench_report.Unmeasurable("vLLM's caches with drives need --drives 1 or more")
+    if not options.drives and set(caches.WITH_FILES) & set(options.caches or ()):
+        raise bench_report.Unmeasurable("the engine's caches with files need --drives 1 or more")
     if options.drives and caches.ONE_NODE in (options.caches or ()):
         raise bench_report.Unmeasurable(f"the cache {caches.ONE_NODE} needs --drives 0")
     if not options.bucket and caches.NO_BUCKET in (options.caches or ()):

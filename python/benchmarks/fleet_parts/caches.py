@@ -24,7 +24,8 @@ DRAM = "dram"
 LAZY_DRAM = "lazy-dram"
 OWN_DRIVES = "own-drives"
 SHARED_DRIVES = "shared-drives"
-OF_VLLM = (DRAM, LAZY_DRAM, OWN_DRIVES, SHARED_DRIVES)
+WITH_FILES = (OWN_DRIVES, SHARED_DRIVES)  # of either engine
+OF_VLLM = (DRAM, LAZY_DRAM, *WITH_FILES)
 # With the connector's options.
 OF_TERRACE: dict[str, dict[str, Any]] = {
     TERRACE: {},
@@ -49,9 +50,10 @@ WRITE_POLICIES = {
     "write-through": "write_through",
     "selective": "write_through_selective",
 }
+OF_SGLANG = (*WRITE_POLICIES, *WITH_FILES)
 OF_ENGINES = {
     "vllm": (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE, NO_BUCKET),
-    "sglang": (*OF_LINKER, BACKEND, NONE, *WRITE_POLICIES),
+    "sglang": (*OF_LINKER, BACKEND, NONE, *OF_SGLANG),
 }
 NAMES = tuple(dict.fromkeys(name for names in OF_ENGINES.values() for name in names))
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import collections
 import functools
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from fleet_parts.events import Callback, Events
 from fleet_parts.hosts import BUCKET_RATE, BUCKET_SECONDS, DRIVE_RATE, NETWORK_RATE, Host
@@ -123,3 +124,22 @@ class HostLinks:
 
     def route_to(self, other: HostLinks) -> list[Link]:
         return [] if other is self else [self.sending, other.receiving]
+
+
+def striped_read(holders: Sequence[HostLinks], reader: HostLinks, size: float) -> dict[Link, float]:
+    """The bytes on each link, for files that are striped over the holders' drives."""
+    return _stripes([[each.drive, *each.route_to(reader)] for each in holders], size)
+
+
+def striped_write(
+    holders: Sequence[HostLinks], writer: HostLinks, size: float
+) -> dict[Link, float]:
+    return _stripes([[each.drive, *writer.route_to(each)] for each in holders], size)
+
+
+def _stripes(routes: Sequence[Sequence[Link]], size: float) -> dict[Link, float]:
+    sizes: dict[Link, float] = collections.defaultdict(float)
+    for route in routes:
+        for link in route:
+            sizes[link] += size / len(routes)
+    return sizes

@@ -26,8 +26,10 @@ _SLOW_DRIVE_FACTOR = 20
 
 def _open_sglang_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
     """The imports need SGLang."""
-    from fleet_parts.sglang_caches import SglangCache, SglangOverTerrace
+    from fleet_parts.sglang_caches import SglangCache, SglangOverTerrace, SglangWithFiles
 
+    if name in caches.WITH_FILES:  # a file for each small page would only cost real time
+        return SglangWithFiles(hardware, name, BLOCK_TOKENS)
     # A node would give a tiny page that is in no run as much room as a whole block.
     has_runs = name != caches.BACKEND and not hardware.host.windows
     page_tokens = case.page_tokens if has_runs else BLOCK_TOKENS
@@ -93,7 +95,7 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
         events.run_for(case.seconds)
         counted = _counters(replicas, cache)
     if counted["unexpected_errors"]:
-        raise bench_report.Unmeasurable(f"the connector has had unexpected errors: {counted}")
+        raise bench_report.Unmeasurable(f"the cache has had unexpected errors: {counted}")
     counted -= counted_before
     gpus = host.gpus * case.replicas
     demand = traffic_demand(case.traffic, host)

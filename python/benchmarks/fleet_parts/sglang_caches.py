@@ -1,4 +1,4 @@
-"""The caches of a fleet of SGLang replicas: none, SGLang's host cache, and Terrace's adapters."""
+"""The caches of a fleet of SGLang replicas: none, SGLang's own, and Terrace's adapters."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import collections
 import contextlib
 import functools
 import json
+import tempfile
 from collections.abc import Sequence
 from typing import Any
 
@@ -13,11 +14,13 @@ from sglang_engine import HICACHE, linker
 
 from fleet_parts import caches
 from fleet_parts.caches import Cache, Hardware
-from fleet_parts.hosts import BLOCK_TOKENS
+from fleet_parts.hosts import BLOCK_TOKENS, TINY_BLOCK_BYTES, Host
 from fleet_parts.sglang_backend import SimulatedBackend
+from fleet_parts.sglang_files import SimulatedFiles
 from fleet_parts.sglang_host_cache import HostLoads
 from fleet_parts.sglang_linker import SimulatedLinker
 from fleet_parts.sglang_replica import Attach, SglangHooks, SglangReplica
+from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_cluster import Cluster
 
 # A run then is one object of the nodes' sizes. The rings only save the benchmark's own memory.
@@ -34,8 +37,17 @@ def _backend(endpoints: str) -> dict[str, Any]:
     }
 
 
+def _host_cache(host: Host, write_policy: str) -> dict[str, Any]:
+    """SGLang's options for a host cache in the DRAM that a node would have."""
+    return {
+        "enable_hierarchical_cache": True,
+        "hicache_ratio": host.dram_blocks * host.block_bytes / host.cache_bytes,
+        "hicache_write_policy": write_policy,
+    }
+
+
 class SglangCache(Cache):
-    """SGLang alone, or with its host cache in the DRAM that a node would have."""
+    """SGLang alone, or with its host cache."""
 
     def __init__(self, hardware: Hardware, name: str, page_tokens: int) -> None:
         super().__init__(hardware)
@@ -46,17 +58,39 @@ class SglangCache(Cache):
         sizes = self._hardware.host
         if self._name == caches.NONE:
             return self._start({}, lambda *_: SglangHooks())
-        options = {
-            "enable_hierarchical_cache": True,
-            "hicache_ratio": sizes.dram_blocks * sizes.block_bytes / sizes.cache_bytes,
-            "hicache_write_policy": caches.WRITE_POLICIES[self._name],
-        }
+        options = _host_cache(sizes, caches.WRITE_POLICIES[self._name])
         return self._start(options, functools.partial(HostLoads, sizes))
 
     def _start(self, options: dict[str, Any], attach: Attach) -> SglangReplica:
         replica = SglangReplica(self._hardware, options | {"page_size": self._page_tokens}, attach)
         self.callback(replica.process.kill)
         return replica
+
+
+class SglangWithFiles(SglangCache):
+    """The host cache over SGLang's backend `file`. Under another policy than write_through, the
+    files would lack what the GPU holds at a restart."""
+
+    def __init__(self, hardware: Hardware, name: str, page_tokens: int) -> None:
+        super().__init__(hardware, name, page_tokens)
+        self._folder = self.enter_context(tempfile.TemporaryDirectory())
+        self._clock = SharedClock(self._folder)
+
+    def start_replica(self, host: int) -> SglangReplica:
+        sizes = self._hardware.host
+        is_shared = self._name == caches.SHARED_DRIVES
+        holders = range(len(self._hardware.links)) if is_shared else [host]
+        # A replica counts only the files that it has used, so shared drives can hold more.
+        files = {
+            "file_storage_path": f"{self._folder}/{holders[0]}",
+            "max_size": len(holders) * sizes.drive_blocks * TINY_BLOCK_BYTES,
+        }
+        options = _host_cache(sizes, "write_through") | {
+            "hicache_storage_backend": "file",
+            "hicache_storage_backend_extra_config": json.dumps(files),
+        }
+        attach = functools.partial(SimulatedFiles, self._hardware, self._clock, host, holders)
+        return self._start(options, attach)
 
 
 class SglangOverTerrace(SglangCache):

@@ -36,10 +36,12 @@ def judged_caches(case: Case) -> list[str]:
         return [caches.TERRACE, caches.NO_BUCKET]
     if case.engine == SGLANG:
         has_peers = case.traffic != NO_REUSE and case.event not in FAULTS
-        return [caches.TERRACE, caches.NONE, *(caches.WRITE_POLICIES if has_peers else ())]
+        has_files = case.drives and case.traffic not in GENERATED
+        own = caches.OF_SGLANG if has_files else caches.WRITE_POLICIES
+        return [caches.TERRACE, caches.NONE, *(own if has_peers else ())]
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
-    peers = [caches.OWN_DRIVES, caches.SHARED_DRIVES] if case.drives else [caches.DRAM]
+    peers = caches.WITH_FILES if case.drives else [caches.DRAM]
     if case.event == REPLACE:
         return [caches.TERRACE, peers[0]]
     usual = [caches.TERRACE, *peers]
@@ -115,12 +117,13 @@ def _judge_sglang(
 ) -> None:
     for figure in ("first_token_mean", "between_tokens_mean") if caches.NONE in runs else ():
         report.at_most(*ratio(figure, caches.NONE), _SGLANG_LATENCY_MAX)
-    medians = {name: medians_of(runs[name]) for name in caches.WRITE_POLICIES if name in runs}
+    medians = {name: medians_of(runs[name]) for name in caches.OF_SGLANG if name in runs}
     if medians and case.event == "none":
         best = max(medians, key=lambda name: medians[name]["throughput"])
         report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
-    if medians and case.event in COLD_REPLICAS:
-        best = min(medians, key=lambda name: medians[name]["first_token_p90"])
+    host_caches = [name for name in caches.WRITE_POLICIES if name in runs]
+    if host_caches and case.event in COLD_REPLICAS:
+        best = min(host_caches, key=lambda name: medians[name]["first_token_p90"])
         report.at_most(*ratio("first_token_p90", best), _SGLANG_COLD_REPLICA_LATENCY_MAX)
 
 

@@ -19,7 +19,7 @@ from vllm.v1.simple_kv_offload.metadata import INVALID_JOB_ID, SimpleCPUOffloadW
 from fleet_parts import caches
 from fleet_parts.events import Callback
 from fleet_parts.hosts import TINY_BLOCK_BYTES, Host
-from fleet_parts.links import HostLinks, Link, Transfer
+from fleet_parts.links import HostLinks, Transfer, striped_read, striped_write
 from fleet_parts.replica import CacheHooks, start_engine
 
 
@@ -36,20 +36,12 @@ class _FileSystem:
         new = sum(key not in self.files for key in keys)
         self.written_blocks += new
         self._use(keys)
-        for holder in self._drives:
-            for link in (holder.drive, *writer.route_to(holder)):
-                link.add(None, self._stripe_bytes(new))
+        for link, size in striped_write(self._drives, writer, new * self._host.block_bytes).items():
+            link.add(None, size)
 
     def read(self, keys: Collection[Any], reader: HostLinks, on_end: Callback) -> None:
         self._use(keys)
-        sizes: dict[Link, float] = collections.defaultdict(float)
-        for holder in self._drives:
-            for link in (holder.drive, *holder.route_to(reader)):
-                sizes[link] += self._stripe_bytes(len(keys))
-        Transfer(sizes, on_end)
-
-    def _stripe_bytes(self, blocks: int) -> float:
-        return blocks * self._host.block_bytes / len(self._drives)
+        Transfer(striped_read(self._drives, reader, len(keys) * self._host.block_bytes), on_end)
 
     def _use(self, keys: Collection[Any]) -> None:
         """The end of a prompt leaves before its beginning."""

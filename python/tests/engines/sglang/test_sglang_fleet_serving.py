@@ -27,3 +27,11 @@ def test_a_frozen_node_stops_no_answers():
     figures = measure("hits", "--events frozen-node --caches terrace")
     assert figures["terrace: lookups_failed"] > 5, figures
     assert figures["terrace: requests"] > 5, figures
+
+
+def test_a_new_replica_hits_in_sglangs_files_only_if_the_drives_are_shared():
+    figures = measure("hits", "--replicas 2 --events new-replica --caches own-drives shared-drives")
+    assert figures["shared-drives: blocks_loaded"] > 100, figures
+    assert figures["shared-drives: computed"] == 1, figures
+    assert figures["own-drives: computed"] > 100, figures
+    assert figures["own-drives: blocks_written"] > 100, figures
