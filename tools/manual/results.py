@@ -76,7 +76,7 @@ def _origin() -> str:
     if len(names) > 1:
         listed = "; ".join(f"{', '.join(each)}: {origin}" for origin, each in names.items())
         raise ValueError(f"{OUTPUT.name} mixes runs, so run tools/bench-all --results: {listed}")
-    return f"**All figures were measured on {next(iter(names))}.**\n"
+    return f"The figures were measured on **{next(iter(names))}**.\n"
 
 
 def _number(value: float) -> str:
