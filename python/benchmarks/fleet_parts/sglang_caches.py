@@ -68,8 +68,8 @@ class SglangCache(Cache):
 
 
 class SglangWithFiles(SglangCache):
-    """The host cache over SGLang's backend `file`. Under another policy than write_through, the
-    files would lack what the GPU holds at a restart."""
+    """SGLang's backend `file`, with the host's DRAM as its buffer. With a host cache in that DRAM,
+    a busy SGLang computes many prompts that the files hold."""
 
     def __init__(self, hardware: Hardware, name: str, page_tokens: int) -> None:
         super().__init__(hardware, name, page_tokens)
@@ -86,6 +86,7 @@ class SglangWithFiles(SglangCache):
             "max_size": len(holders) * sizes.drive_blocks * TINY_BLOCK_BYTES,
         }
         options = _host_cache(sizes, "write_through") | {
+            "hicache_host_memory_mode": "buffer_only",
             "hicache_storage_backend": "file",
             "hicache_storage_backend_extra_config": json.dumps(files),
         }
